@@ -50,6 +50,14 @@ impl FileLock {
     /// If the file cannot be opened, or its file system does not support locks.
     pub fn try_new(path: &Path) -> io::Result<Option<Self>> {
         let file = private_file().read(true).write(true).create(true).truncate(false).open(path)?;
+        Self::try_exclusive(file)
+    }
+
+    /// Locks an open file or directory exclusively. Returns `None` if another owner holds a lock.
+    ///
+    /// # Errors
+    /// If the file system does not support locks.
+    pub fn try_exclusive(file: File) -> io::Result<Option<Self>> {
         Self::after(file.try_lock(), file)
     }
 

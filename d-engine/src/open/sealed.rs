@@ -39,10 +39,7 @@ impl Unsealed {
         let is_verified = dir.within(|root| {
             let kv = root.join(KV);
             // The program may have passed a log that is stored elsewhere, and does not lock this directory.
-            if let Some(unused) = lock(&kv.join("LOCK"), root)? {
-                // Closing is not enough, because a child process shares the lock between fork and exec.
-                unused.unlock()?;
-            }
+            drop(lock(&kv.join("LOCK"), root)?);
             let is_reliable = stale::contents(&kv)?.is_empty() || is_intact(dir, root)?;
             // An empty log can rebuild nothing. If it was lost, the data is the evidence that makes the start fail.
             let has_log = storage.log.last_index() > 0;

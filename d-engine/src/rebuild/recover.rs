@@ -26,7 +26,7 @@ use crate::error::StartupStep;
 use crate::lifecycle::recovery::{Stores, boot, recover};
 use crate::snapshots::store::{Configuration, settle_data};
 use crate::util::clock::{BootClock, Clock as _};
-use crate::util::fs::{create_dir, io_error};
+use crate::util::fs::{FileLock, create_dir, io_error};
 use crate::{NodeConfig, NodeId, StartupError};
 pub use salvage::{SalvageOptions, Salvaged};
 
@@ -55,7 +55,7 @@ pub struct Survivor {
     access_off: bool,
     revisions: Revisions,
     /// After a salvage: its report, the directory that the stores above are in, and the lock on the original. Dropped last.
-    salvaged: Option<(Salvaged, Scratch, Option<fs::File>)>,
+    salvaged: Option<(Salvaged, Scratch, Option<FileLock>)>,
 }
 
 /// The result of [`Survivor::force_new_cluster`].

@@ -11,14 +11,14 @@
 //! | `.installing-ID` | The old data has been moved, and the new data is being moved up |
 
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use d_engine_core::Error;
 
 use super::{RebuildError, abandon, claim};
 use crate::data_dir::restore_marker::{self, REPLACED, RESTORING};
-use crate::util::fs::{exchange, io_error, lock, make_dir_all, parent, rename_new, sync_dir, sync_file};
+use crate::util::fs::{FileLock, exchange, io_error, lock, make_dir_all, parent, rename_new, sync_dir, sync_file};
 
 const RECOVERING: &str = ".recovering-";
 const RECOVERED: &str = ".recovered-";
@@ -33,7 +33,7 @@ pub(super) struct Replacement {
     made: PathBuf,
     id: String,
     /// Keeps other recoveries out once the old stores are closed.
-    _lock: Option<File>,
+    _lock: Option<FileLock>,
 }
 
 impl Replacement {

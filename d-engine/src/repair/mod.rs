@@ -282,7 +282,7 @@ struct Repair<'a> {
     has_listened: bool,
     notice: RepairNotice,
     /// Keeps other processes from repairing the directory. The locks of the stores move with their files.
-    _lock: Option<std::fs::File>,
+    _lock: Option<crate::util::fs::FileLock>,
 }
 
 impl<'a> Repair<'a> {

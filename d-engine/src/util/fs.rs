@@ -1,11 +1,11 @@
 //! Creates files and directories that are durable, including their names, and readable only by their owner.
 
-use std::fs::{self, DirEntry, File, TryLockError};
+use std::fs::{self, DirEntry};
 use std::io;
 use std::path::Path;
 
 pub(crate) use d_engine_core::directory::{
-    create_file as create, create_private as create_dir, parent_of as parent, private_file as private,
+    FileLock, create_file as create, create_private as create_dir, parent_of as parent, private_file as private,
 };
 use d_engine_core::{Error, Result, directory, platform};
 
@@ -54,12 +54,11 @@ pub(crate) fn sync_file(path: &Path) -> Result<()> {
 /// Locks `path` until the result is dropped, and fails if another holder is using the data directory `dir`.
 ///
 /// Returns `None` if `path` is missing or the system cannot lock it.
-pub(crate) fn lock(path: &Path, dir: &Path) -> Result<Option<File>> {
-    let Ok(file) = os::open_for_lock(path) else { return Ok(None) };
-    match file.try_lock() {
-        Ok(()) => Ok(Some(file)),
-        Err(TryLockError::WouldBlock) => Err(Error::Locked { path: dir.display().to_string() }),
-        Err(TryLockError::Error(_)) => Ok(None),
+pub(crate) fn lock(path: &Path, dir: &Path) -> Result<Option<FileLock>> {
+    match os::open_for_lock(path).and_then(FileLock::try_exclusive) {
+        Ok(None) => Err(Error::Locked { path: dir.display().to_string() }),
+        Ok(lock) => Ok(lock),
+        Err(_) => Ok(None),
     }
 }
 
@@ -134,7 +133,8 @@ mod tests {
         for locked in [dir, &file] {
             let held = lock(locked, dir).unwrap().unwrap();
             assert!(matches!(lock(locked, dir), Err(Error::Locked { path }) if Path::new(&path) == dir));
-            held.unlock().unwrap();
+            let _inherited_by_a_child = held.file().try_clone().unwrap();
+            drop(held);
             assert!(lock(locked, dir).unwrap().is_some());
         }
     }

@@ -3,11 +3,12 @@
 //! It obeys every storage law, but slows down as it grows. Replace it with your database.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io::{BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+use d_engine_core::directory::FileLock;
 use d_engine_core::snapshot::{SnapshotHeader, SnapshotReader, SnapshotWriter};
 use d_engine_core::{Backend, BackendOptions, KvStorageEngine, KvStore};
 use d_engine_core::{Bytes, Direction, Error, KeyRange, Result, WriteBatch, WriteOp};
@@ -41,7 +42,7 @@ impl Backend for MyBackend {
 pub struct MyStore {
     dir: PathBuf,
     map: Mutex<Map>,
-    _lock: File,
+    _lock: FileLock,
 }
 
 impl MyStore {
@@ -49,21 +50,17 @@ impl MyStore {
     pub fn open(dir: &Path) -> Result<Self> {
         fs::create_dir_all(dir)?;
         File::open(dir.join(".."))?.sync_all()?; // keeps the directory's name
-        let (path, file) = (dir.display().to_string(), dir.join("LOCK"));
-        let mut lock = File::options().create(true).append(true).open(file)?;
-        match lock.try_lock() {
-            Err(TryLockError::WouldBlock) => return Err(Error::Locked { path }),
-            locked => locked.map_err(std::io::Error::from)?,
-        }
-        let is_new = lock.metadata()?.len() == 0;
+        let lock = FileLock::of_directory(dir)?;
+        let mut marker = lock.file();
+        let is_new = marker.metadata()?.len() == 0;
         let map = match File::open(dir.join("map")) {
             Err(error) if is_new && error.kind() == ErrorKind::NotFound => Map::new(),
             file => SnapshotReader::new(file?)?.collect::<Result<_>>()?, // finds any damage
         };
         save(dir, &map)?; // what a store shows after opening is durable
         if is_new {
-            lock.write_all(b"From now on, a missing map is damage.")?;
-            lock.sync_all()?;
+            marker.write_all(b"From now on, a missing map is damage.")?;
+            marker.sync_all()?;
         }
         Ok(Self {
             dir: dir.to_owned(),

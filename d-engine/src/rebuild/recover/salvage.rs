@@ -3,7 +3,7 @@
 //! The state starts from the stored state or the newest intact snapshot, and continues with the log up to its first gap. Opening a store
 //! may write to it, so only copies in a working directory are opened.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ use crate::rebuild::scratch::Scratch;
 use crate::rebuild::{NodeStores, OpenStores, RebuildError, Revisions, blocking};
 use crate::snapshots::store::check::{stored, verify};
 use crate::snapshots::store::{Configuration, Record};
-use crate::util::fs::{io_error, lock, parent};
+use crate::util::fs::{FileLock, io_error, lock, parent};
 use crate::{NodeConfig, NodeId};
 
 const LOG: &str = "log";
@@ -115,7 +115,7 @@ struct Salvage {
 }
 
 impl Salvage {
-    fn run(self, options: SalvageOptions, lock: Option<File>) -> Result<Survivor, RebuildError> {
+    fn run(self, options: SalvageOptions, lock: Option<FileLock>) -> Result<Survivor, RebuildError> {
         let mut log = self.log().map_err(failed)?;
         let hard_state = log.hard_state();
         let identity = hard_state.and_then(|state| state.identity).filter(|identity| identity.formed);
