@@ -14,7 +14,6 @@ mod toy_file;
 mod toy_kv;
 mod toy_log;
 mod toy_machine;
-mod unchecked;
 mod unsaid;
 
 use std::path::Path;

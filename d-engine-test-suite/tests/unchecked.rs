@@ -1,19 +1,39 @@
 //! A law that was not checked is not reported as passed.
+//!
+//! This is a separate program, because the processes that it starts briefly hold the file locks of other tests.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::process::Command;
+use std::sync::Arc;
 
+use async_trait::async_trait;
+use d_engine_core::Error;
+use d_engine_mem::MemKvStore;
 use d_engine_test_suite::check_law_strictly;
-use d_engine_test_suite::kv_store_test::KvStoreTestSuite;
+use d_engine_test_suite::kv_store_test::{KvStoreBuilder, KvStoreTestSuite};
 
-use crate::in_memory::KvFault;
+struct Volatile;
 
-d_engine_test_suite::kv_store_tests!(lenient, KvFault::None);
+#[async_trait]
+impl KvStoreBuilder for Volatile {
+    type Store = MemKvStore;
+
+    async fn build(&self) -> Result<Arc<MemKvStore>, Error> {
+        Ok(Arc::new(MemKvStore::new()))
+    }
+
+    async fn cleanup(&self) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+d_engine_test_suite::kv_store_tests!(lenient, Volatile);
 
 d_engine_test_suite::kv_store_tests!(
     strict,
-    KvFault::None,
+    Volatile,
     except {
-        views_stand_still: "no views",
         flushed_writes_survive_a_reopen: "volatile",
         a_reopen_shows_a_prefix_of_the_writes: "volatile",
         replace_all_is_durable_on_return: "volatile",
@@ -43,21 +63,21 @@ fn output_of(filter: &str) -> String {
 
 #[test]
 fn an_excepted_law_is_ignored_with_its_reason() {
-    let said = output_of("unchecked::strict::views_stand_still");
-    assert!(said.contains("ignored, no views") && said.contains("0 passed; 0 failed; 1 ignored"), "{said}");
+    let said = output_of("strict::a_second_open_is_locked");
+    assert!(said.contains("ignored, volatile") && said.contains("0 passed; 0 failed; 1 ignored"), "{said}");
 }
 
 #[test]
-#[should_panic = "the law `views_stand_still` was not checked: the store does not support views"]
+#[should_panic = "the law `a_second_open_is_locked` was not checked: "]
 fn an_unchecked_law_that_is_not_excepted_fails() {
-    check_law_strictly::<KvStoreTestSuite, _>("views_stand_still", module_path!(), || KvFault::None);
+    check_law_strictly::<KvStoreTestSuite, _>("a_second_open_is_locked", module_path!(), || Volatile);
 }
 
 #[test]
 fn without_a_list_of_exceptions_the_output_says_how_many_laws_did_not_hold() {
-    let said = output_of("unchecked::lenient::");
-    assert_eq!(said.matches(": NOT CHECKED: ").count(), 17, "{said}");
-    assert!(said.contains("known to hold; the test result counts the other 17 as passed"), "{said}");
+    let said = output_of("lenient::");
+    assert_eq!(said.matches(": NOT CHECKED: ").count(), 16, "{said}");
+    assert!(said.contains("known to hold; the test result counts the other 16 as passed"), "{said}");
     let laws = said.split_once(" laws are known").unwrap().0.rsplit(' ').next().unwrap();
     assert!(said.contains(&format!("ok. {laws} passed")), "only laws count as passed: {said}");
 }
