@@ -97,8 +97,8 @@ impl Retention {
         let (peers, now) = (node.view.status().peers, Instant::now());
         self.followers.retain(|id, _| peers.iter().any(|peer| peer.node == *id));
         let need = |peer: &PeerStatus| {
-            let follower = self.followers.entry(peer.node).or_insert(Follower { matched: 0, sent: 0, moved_at: now });
-            follower.observe(peer.matched, node.view.transfer_to(peer.node), now);
+            let follower = self.followers.entry(peer.node).or_insert(Follower::new(0, now));
+            follower.observe(peer.matched, node.view.transfer_to(peer.node), now, node.config.stall_limit());
             let responds = peer.silent_for.is_some_and(|time| time <= node.silence_max());
             (responds && now - follower.moved_at < node.config.stall_limit()).then_some(peer.matched.max(purged))
         };
@@ -124,17 +124,26 @@ fn spared_bytes(room: Room, covered_bytes: u64) -> u64 {
 /// What a leader has last seen of a follower.
 struct Follower {
     matched: u64,
-    /// The bytes of a snapshot that it has received.
+    /// The bytes of a snapshot that have been sent to it.
     sent: u64,
+    /// When the current transfer was first seen.
+    receives_since: Option<Instant>,
     moved_at: Instant,
 }
 
 impl Follower {
-    fn observe(&mut self, matched: u64, transfer: Option<TransferProgress>, now: Instant) {
+    fn new(matched: u64, now: Instant) -> Self {
+        Self { matched, sent: 0, receives_since: None, moved_at: now }
+    }
+
+    fn observe(&mut self, matched: u64, transfer: Option<TransferProgress>, now: Instant, stall_limit: Duration) {
+        // Each retry sends its first chunks before a follower with a full disk refuses them, so a brief transfer proves nothing.
+        self.receives_since = transfer.as_ref().map(|_| self.receives_since.unwrap_or(now));
+        let has_lasted = self.receives_since.is_some_and(|since| now - since >= stall_limit / 2);
         let sent = transfer.as_ref().map_or(0, |transfer| transfer.done);
         // An installation shows no progress, however long it takes.
         let is_installing = transfer.is_some_and(|transfer| transfer.done == transfer.total);
-        if matched > self.matched || sent > self.sent || is_installing {
+        if matched > self.matched || has_lasted && (sent > self.sent || is_installing) {
             self.moved_at = now;
         }
         (self.matched, self.sent) = (matched, sent);
@@ -189,15 +198,26 @@ mod tests {
     #[test]
     fn only_stored_entries_and_a_growing_snapshot_count_as_progress() {
         let start = Instant::now();
-        let mut follower = Follower { matched: 5, sent: 0, moved_at: start };
+        let mut follower = Follower::new(5, start);
         let steps =
             [(5, None), (5, Some(0)), (5, Some(4)), (5, Some(4)), (5, Some(9)), (5, Some(9)), (5, None), (6, None)];
         let mut now = start;
         let has_moved = steps.map(|(matched, done)| {
             now += INTERVAL;
-            follower.observe(matched, done.map(|done| TransferProgress { done, total: 9 }), now);
+            follower.observe(matched, done.map(|done| TransferProgress { done, total: 9 }), now, 2 * INTERVAL);
             follower.moved_at == now
         });
         assert_eq!(has_moved, [false, false, true, false, true, true, false, true]);
+    }
+
+    #[test]
+    fn transfers_that_are_refused_again_and_again_are_no_progress() {
+        let start = Instant::now();
+        let mut follower = Follower::new(5, start);
+        for (step, done) in (1..40).zip([Some(4), Some(9), None].into_iter().cycle()) {
+            let transfer = done.map(|done| TransferProgress { done, total: 9 });
+            follower.observe(5, transfer, start + step * INTERVAL, 8 * INTERVAL);
+        }
+        assert_eq!(follower.moved_at, start);
     }
 }
