@@ -184,15 +184,12 @@ impl Raft {
         self.store_formation(&membership);
     }
 
-    /// Records that `from` no longer refuses this node.
-    fn on_accepted_by(&mut self, from: NodeId) {
-        if let RoleState::Unformed(formation) = &mut self.role {
-            formation.refused_by.retain(|node| *node != from);
-        }
-    }
-
     pub(crate) fn on_formation_refused(&mut self, from: NodeId) {
         let RoleState::Unformed(formation) = &mut self.role else { return };
+        // This answers a probe from before the welcome.
+        if self.identity.cluster != 0 {
+            return;
+        }
         formation.empty.remove(&from);
         if !formation.refused_by.contains(&from) {
             formation.refused_by.push(from);
@@ -214,7 +211,10 @@ impl Raft {
         if cluster == 0 || self.identity.cluster != 0 {
             return self.bad_message(Bad::Stranger);
         }
-        self.on_accepted_by(from);
+        // A welcomed node stops probing, so no founder would withdraw its earlier refusal.
+        if let RoleState::Unformed(formation) = &mut self.role {
+            formation.refused_by.clear();
+        }
         self.identity.cluster = cluster;
         self.stage_hard_state();
     }
@@ -252,6 +252,22 @@ mod tests {
 
     fn drain(raft: &mut Raft) -> Vec<Action> {
         std::iter::from_fn(|| raft.poll_action()).collect()
+    }
+
+    #[test]
+    fn a_welcome_overrides_earlier_and_delayed_refusals() {
+        let founders = vec![(1, "a:1".into()), (2, "b:1".into()), (3, "c:1".into())];
+        let boot = Boot { seed: 1, incarnation: 30, cluster: 0 };
+        let config = Config { founders, ..Config::new(3, "c:1") };
+        let mut raft = Raft::new(config, Restored::default(), boot, Duration::ZERO).unwrap();
+        let mut is_refused_after = |from, body| {
+            let message = Message { term: 2, incarnation: 10, group: 0, body };
+            raft.handle(Duration::ZERO, Input::Message { from, message });
+            raft.status(Duration::ZERO).failure.is_some()
+        };
+        assert!(is_refused_after(2, Body::FormationRefused));
+        assert!(!is_refused_after(1, Body::Welcome { cluster: 7, receiver: 30 }));
+        assert!(!is_refused_after(2, Body::FormationRefused));
     }
 
     /// Regression test for simulator seed 9599: a node that had applied its first entry restarted without a cluster id.
