@@ -466,14 +466,6 @@ impl PeersInner {
         (self.sink)(PeerEvent::Hello { hello: hello.clone() });
     }
 
-    /// A peer's connection to this node has ended, and no other has replaced it.
-    pub(crate) fn left_by(self: &Arc<Self>, node: u64) {
-        let is_forgotten = lock(&self.addresses).disconnected(node);
-        if is_forgotten {
-            self.dial();
-        }
-    }
-
     /// A peer has connected to this node, so it runs: dial it without waiting any longer.
     pub(crate) fn heard_from(&self, hello: &Hello) {
         if let Some(link) = lock(&self.links).get(&hello.node) {

@@ -167,8 +167,39 @@ impl Drop for Claim {
         let mut of_node = lock(&self.peers.claims.of_node);
         if of_node.get(&self.node).is_some_and(|current| Arc::ptr_eq(current, &self.holder)) {
             of_node.remove(&self.node);
+            // Under the lock, or this could erase the address that the peer's next connection has just announced.
+            let is_forgotten = lock(&self.peers.addresses).disconnected(self.node);
             drop(of_node);
-            self.peers.left_by(self.node);
+            if is_forgotten {
+                self.peers.dial();
+            }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::Peers;
+
+    #[tokio::test]
+    async fn an_id_is_not_free_before_its_address_is_forgotten() {
+        let peers = Peers::start(watch::channel(Hello::new(1, 10)).1, Arc::new(|_| ()));
+        let peers = peers.shared();
+        let Ok(Claimed::Won(claim)) = Claims::claim(peers, &Hello::new(2, 20), &v1::Hello::default(), None) else {
+            panic!("the id is free");
+        };
+        let addresses = lock(&peers.addresses);
+        let closing = thread::spawn(move || drop(claim));
+        for _ in 0..50 {
+            thread::sleep(Duration::from_millis(1));
+            assert!(!peers.claims.of_node.try_lock().is_ok_and(|of_node| of_node.is_empty()));
+        }
+        drop(addresses);
+        closing.join().unwrap();
+        assert!(lock(&peers.claims.of_node).is_empty());
     }
 }
