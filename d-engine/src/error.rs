@@ -7,6 +7,7 @@ use d_engine_raft::StartError;
 
 use crate::ConfigErrors;
 use crate::config::Engine;
+use crate::util::threads::spawn_blocking;
 pub(crate) use step::StartupStep;
 
 /// An error from starting a node, waiting for it to become ready, or shutting it down.
@@ -286,9 +287,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
     doing: &'static str,
     work: impl FnOnce() -> Result<T, StartupError> + Send + 'static,
 ) -> Result<T, StartupError> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .map_err(|error| StartupError::system(doing)(std::io::Error::other(error)))?
+    spawn_blocking(work).await.map_err(|error| StartupError::system(doing)(std::io::Error::other(error)))?
 }
 
 /// Allows `?` on a [`StartupError`] in functions that return the storage error type.

@@ -26,6 +26,7 @@ use crate::data_dir::restore_marker::{self, RESTORING};
 use crate::node_core::{JUMP_MAX, SHORT_JUMP};
 use crate::snapshots::store::{Configuration, Record, SnapshotStore};
 use crate::util::fs::make_dir_all;
+use crate::util::threads::spawn_blocking;
 use crate::{NodeBuilder, NodeId, SharedStateMachine, SnapshotSection, StartupError};
 pub use recover::{Recovered, SalvageOptions, Salvaged, Survivor};
 pub use replay::{replay, state_digest};
@@ -199,7 +200,7 @@ impl RebuildError {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RebuildError> + Send + 'static,
 ) -> Result<T, RebuildError> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| {
+    spawn_blocking(work).await.unwrap_or_else(|error| {
         Err(StartupError::system("creating the directory")(std::io::Error::other(error)).into())
     })
 }

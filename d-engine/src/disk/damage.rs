@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use d_engine_core::{Error, LogId, Remedy};
 use d_engine_raft::{Input, Rejection};
-use tokio::task::spawn_blocking;
 
 use crate::damage::{Damage, Method, REREAD_INTERVAL};
 use crate::event_loop::{EventLoop, NotAccepted, Refusal};
 use crate::snapshots::store::SnapshotStore;
 use crate::transport::snapshots::blocking;
+use crate::util::threads::spawn_blocking;
 use crate::view::View;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -40,7 +40,7 @@ use crate::transport::{Alone, Transport};
 #[cfg(feature = "server")]
 use crate::transport::{connector::Connector, tcp::Tcp};
 use crate::util::clock::Clock;
-use crate::util::threads::spawn;
+use crate::util::threads::{spawn, spawn_blocking};
 use crate::view::View;
 use crate::{NodeConfig, StartupError};
 
@@ -127,7 +127,7 @@ async fn run(setup: Setup) -> Started {
             let machine = super::access_guard::guard(machine, &recovered.names);
             Ok::<_, StartupError>((recovered, journal, machine))
         };
-        tokio::task::spawn_blocking(recover)
+        spawn_blocking(recover)
             .await
             .map_err(|error| StartupError::system("preparing the node")(std::io::Error::other(error)))??
     };

@@ -24,6 +24,7 @@ use crate::snapshots::store::{Record, SnapshotStore};
 use crate::transport::Transport;
 use crate::transport::retries::Retries;
 use crate::util::sync::lock;
+use crate::util::threads::spawn_blocking;
 use crate::view::View;
 
 /// One transfer to a replica.
@@ -183,7 +184,7 @@ async fn read_chunk(mut file: File, offset: u64, size: u64) -> Result<(Bytes, Fi
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|_| Err("the background task was interrupted".into()))
+    spawn_blocking(work).await.unwrap_or_else(|_| Err("the background task was interrupted".into()))
 }
 
 /// This node's newest snapshot on its way to a client.

@@ -5,7 +5,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Between two looks whether a thread has ended.
+use tokio::task::JoinError;
+
+/// The interval between checks of whether a thread has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Runs `work`; a panic becomes its message. The caller does not use any more what the work was changing.
@@ -30,6 +32,17 @@ pub(crate) fn spawn(
             on_panic(format!("its thread {name} panicked: {what}"));
         }
     })
+}
+
+/// Runs `work` on tokio's blocking pool. It starts at once, and continues if the future is dropped.
+///
+/// tokio compiles its task machinery again for each type of closure and result, so both are boxed.
+pub(crate) fn spawn_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> impl Future<Output = Result<T, JoinError>> {
+    let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
+    let task = tokio::task::spawn_blocking(work);
+    async move { Ok(*task.await?.downcast().expect("the task returns the result of `work`")) }
 }
 
 /// Joins the threads that end in time; returns the names of the others. Polls, because a join cannot be given up, not even by the

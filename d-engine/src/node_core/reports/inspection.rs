@@ -5,12 +5,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use d_engine_api::{ClientError, Inspection, NodeStatus, Reach, Result};
 use d_engine_core::Member;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::host;
 use crate::node_core::NodeCore;
 use crate::util::sync::lock;
+use crate::util::threads::spawn_blocking;
 
 /// A member that takes longer to answer cannot be reached.
 const REACH_TIMEOUT: Duration = Duration::from_secs(1);

@@ -22,6 +22,7 @@ use crate::NodeConfig;
 use crate::host::memory;
 use crate::node_core::NodeCore;
 use crate::util::sync::lock;
+use crate::util::threads::spawn_blocking;
 
 /// The interval at which a node asks the other voters for their quotas.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -144,7 +145,7 @@ impl NodeCore {
             let is_short = || own_max != UNLIMITED && memory::is_above(SHORT_PERCENT, data);
             if is_short() {
                 // Free memory that the allocator retains would look used. An error means that the runtime is shutting down.
-                let _ = tokio::task::spawn_blocking(d_engine_core::release_free_memory).await;
+                let _ = spawn_blocking(d_engine_core::release_free_memory).await;
             }
             quotas.own_max.store(own_max, Ordering::Relaxed);
             quotas.is_memory_short.store(is_short(), Ordering::Relaxed);

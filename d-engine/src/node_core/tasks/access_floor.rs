@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::apply::access_floor::Floor;
 use crate::node_core::NodeCore;
+use crate::util::threads::spawn_blocking;
 
 /// Short, because clients of a new member wait for the result.
 const INTERVAL: Duration = Duration::from_millis(20);
@@ -39,7 +40,7 @@ impl NodeCore {
             return true;
         }
         let Some((is_on, at)) = self.access_at(leader).await.filter(|_| cluster != 0) else { return false };
-        tokio::task::spawn_blocking(move || floor.learn(cluster, is_on.then_some(at))).await.is_ok()
+        spawn_blocking(move || floor.learn(cluster, is_on.then_some(at))).await.is_ok()
     }
 
     /// Returns whether access control is on, and the entry as of which that holds.

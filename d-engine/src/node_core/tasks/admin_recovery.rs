@@ -14,10 +14,10 @@ use d_engine_api::{AccessToken, ClientError, KvCalls, Reason, Result};
 use d_engine_core::KvCommand;
 use d_engine_core::command::{AccessChange, AccessError, AccessRights, AccessSecret, AccessUser, unix_time_ms};
 use d_engine_core::directory::OpenDirectory;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use crate::node_core::NodeCore;
+use crate::util::threads::spawn_blocking;
 
 /// An encoded [`AccessUser`] with one secret, whose expiry time is the deadline of the request.
 const REQUEST: &str = "admin-recovery.request";

@@ -18,6 +18,7 @@ use tokio::time::{sleep, timeout};
 use crate::apply::mark::Mark;
 use crate::node_core::{NodeCore, RETRY_INTERVAL};
 use crate::transport::Attempt;
+use crate::util::threads::spawn_blocking;
 pub(super) use votes::is_majority;
 
 /// How long after a restart a member requests a check. By then it has usually caught up, and a short-lived program has exited.
@@ -219,6 +220,6 @@ pub(super) async fn stop_reads_if_diverged(node: Weak<NodeCore>) {
     if let Some(node) = node.upgrade().filter(|node| node.events.has_wrong_state()) {
         node.end_watches();
         // Releasing waits for the reads in flight. An error means that the runtime is shutting down.
-        let _ = tokio::task::spawn_blocking(move || node.release_machine()).await;
+        let _ = spawn_blocking(move || node.release_machine()).await;
     }
 }

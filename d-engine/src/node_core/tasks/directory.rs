@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use d_engine_api::FailureKind;
 use d_engine_core::directory::OpenDirectory;
-use tokio::task::spawn_blocking;
 
 use crate::node_core::NodeCore;
+use crate::util::threads::spawn_blocking;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A path names nothing while a symbolic link in it is being recreated, so one failed check proves nothing.

@@ -5,11 +5,11 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use d_engine_raft::Role;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::data_dir::identity_file::{self, Expected};
 use crate::node_core::NodeCore;
+use crate::util::threads::spawn_blocking;
 
 const POLL: Duration = Duration::from_millis(20);
 const RETRY_AFTER: Duration = Duration::from_secs(10);

@@ -9,10 +9,10 @@ use d_engine_api::MemberLevel;
 use d_engine_core::Member;
 use d_engine_core::directory::OpenDirectory;
 use futures_util::future::join_all;
-use tokio::task::spawn_blocking;
 
 use crate::data_dir::member_levels;
 use crate::node_core::NodeCore;
+use crate::util::threads::spawn_blocking;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 

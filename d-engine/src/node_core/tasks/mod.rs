@@ -35,6 +35,7 @@ mod store_limits;
 mod superseded;
 
 use std::ops::RangeInclusive;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -164,6 +165,11 @@ impl NodeCore {
 
     /// Starts a task that is aborted when the node stops.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    /// tokio compiles its task machinery again for each type of future, so all tasks share one type.
+    fn spawn_boxed(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
         let mut tasks = lock(&self.tasks);
         // Finished tasks would otherwise accumulate.
         while tasks.try_join_next().is_some() {}

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use d_engine_api::{FailureKind, MemberStatus, NodeStatus};
 use d_engine_core::directory::OpenDirectory;
-use tokio::task::spawn_blocking;
 
 use crate::data_dir::cluster_id::{is_founded_after, restored_incarnation};
 use crate::data_dir::second_cluster;
 use crate::node_core::NodeCore;
+use crate::util::threads::spawn_blocking;
 
 const POLL: Duration = Duration::from_millis(500);
 

@@ -14,6 +14,7 @@ use crate::event_loop::Refusal;
 use crate::node_core::requests::admin::{is_not_caught_up, is_passing};
 use crate::node_core::{NodeCore, outcome_of_write};
 use crate::transport::Attempt;
+use crate::util::threads::spawn_blocking;
 use crate::view::promotions::{Learner, Record};
 
 /// The interval between two checks of the learner's progress.
@@ -99,7 +100,7 @@ impl NodeCore {
             !is_decided || is_listed(record.learner, &status)
         };
         // An error means that the runtime is shutting down.
-        let _ = tokio::task::spawn_blocking(move || promotions.retain(is_pending)).await;
+        let _ = spawn_blocking(move || promotions.retain(is_pending)).await;
     }
 
     /// Starts to follow the learner that a successful operation has added, if the operation asks for its promotion. `term` is this

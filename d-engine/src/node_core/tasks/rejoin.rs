@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use d_engine_api::{FailureKind, Operation};
 use d_engine_core::Error;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::silence::Silence;
@@ -16,6 +15,7 @@ use crate::damage::{Journal, Marker, Method, reached};
 use crate::node_core::NodeCore;
 use crate::transport::finding::Finding;
 use crate::transport::others::Others;
+use crate::util::threads::spawn_blocking;
 
 struct Rejoin {
     others: Others,

@@ -6,13 +6,13 @@ use std::time::Duration;
 use d_engine_api::{CheckVerdict, NodeReport};
 use d_engine_core::Member;
 use futures_util::future::join_all;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::checks::is_majority;
 use crate::damage::{Damage, Marker, REREAD_INTERVAL, space_advice};
 use crate::data_dir::quarantine::{check_limit, has_room};
 use crate::node_core::NodeCore;
+use crate::util::threads::spawn_blocking;
 
 /// The longest time until damage that was left unrepaired is read again.
 pub(super) const RETRY_MAX: Duration = Duration::from_secs(15 * 60);

@@ -3,11 +3,10 @@
 use std::sync::Weak;
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
-
 use crate::metrics::StorageSizes;
 use crate::node_core::NodeCore;
 use crate::util::sync::lock;
+use crate::util::threads::spawn_blocking;
 
 /// The interval between two reports, for recorders that give no notice of a scrape.
 const INTERVAL: Duration = Duration::from_secs(5);

@@ -8,11 +8,11 @@ use std::time::Duration;
 use d_engine_api::FailureKind;
 use d_engine_core::directory::OpenDirectory;
 use d_engine_core::platform;
-use tokio::task::spawn_blocking;
 
 use crate::data_dir::reserve;
 use crate::host::room::{Level, Margins, Room, Volume};
 use crate::node_core::NodeCore;
+use crate::util::threads::spawn_blocking;
 
 /// The interval between two measurements while there is ample space. The headroom lasts for several at any write rate.
 const INTERVAL: Duration = Duration::from_millis(250);

@@ -4,12 +4,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use d_engine_core::directory::OpenDirectory;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use crate::data_dir::reserve;
 use crate::host::room::{Level, Room};
 use crate::node_core::NodeCore;
+use crate::util::threads::spawn_blocking;
 use crate::view::log_sizes::LogSizes;
 
 const INTERVAL: Duration = Duration::from_millis(250);

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_core::directory::OpenDirectory;
-use tokio::task::spawn_blocking;
 
 use crate::data_dir::member_limits;
 use crate::node_core::NodeCore;
 use crate::util::sync::lock;
+use crate::util::threads::spawn_blocking;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 

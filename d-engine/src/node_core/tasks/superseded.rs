@@ -14,6 +14,7 @@ use super::silence::Silence;
 use crate::damage::Damage;
 use crate::node_core::NodeCore;
 use crate::transport::others::is_own_address;
+use crate::util::threads::spawn_blocking;
 
 #[derive(Default)]
 struct Watch {
@@ -105,7 +106,7 @@ impl Watch {
         if will_rejoin && is_silent {
             let events = Arc::clone(&node.events);
             // An error means that the runtime is shutting down.
-            let _ = tokio::task::spawn_blocking(move || events.report_damage(Damage::Lost, cause)).await;
+            let _ = spawn_blocking(move || events.report_damage(Damage::Lost, cause)).await;
         }
     }
 }

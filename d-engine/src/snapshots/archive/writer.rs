@@ -13,6 +13,7 @@ use d_engine_core::{Error, Result, SnapshotChecksum};
 
 use super::{Archive, ArchiveHead, END_MAGIC, named};
 use crate::util::fs::{io_error, parent, private, rename_new, sync_dir};
+use crate::util::threads::spawn_blocking;
 
 /// Options for [`save`].
 #[derive(Debug, Clone, Copy, Default)]
@@ -115,9 +116,7 @@ fn head_of(source: &dyn SnapshotSource) -> ArchiveHead {
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .unwrap_or_else(|_| Err(Error::backend("the background task was interrupted")))
+    spawn_blocking(work).await.unwrap_or_else(|_| Err(Error::backend("the background task was interrupted")))
 }
 
 /// An archive that is being written. Dropped unfinished, it leaves nothing.
