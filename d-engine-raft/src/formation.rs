@@ -149,7 +149,8 @@ impl Raft {
     pub(crate) fn on_formation_empty(&mut self, from: NodeId, incarnation: u128) {
         let RoleState::Unformed(formation) = &mut self.role else { return };
         let founders = &self.config.founders;
-        if formation.storing || !founders.iter().any(|(node, _)| *node == from) {
+        // A welcomed node belongs to a cluster, so a late response must not make it found another.
+        if formation.storing || self.identity.cluster != 0 || !founders.iter().any(|(node, _)| *node == from) {
             return;
         }
         formation.refused_by.retain(|node| *node != from);
@@ -186,7 +187,7 @@ impl Raft {
 
     pub(crate) fn on_formation_refused(&mut self, from: NodeId) {
         let RoleState::Unformed(formation) = &mut self.role else { return };
-        // This answers a probe from before the welcome.
+        // A welcomed node ignores late refusals.
         if self.identity.cluster != 0 {
             return;
         }
@@ -268,6 +269,21 @@ mod tests {
         assert!(is_refused_after(2, Body::FormationRefused));
         assert!(!is_refused_after(1, Body::Welcome { cluster: 7, receiver: 30 }));
         assert!(!is_refused_after(2, Body::FormationRefused));
+    }
+
+    #[test]
+    fn a_welcomed_node_founds_no_cluster() {
+        let founders = vec![(1, "a:1".into()), (2, "b:1".into()), (3, "c:1".into())];
+        let boot = Boot { seed: 1, incarnation: 10, cluster: 8 };
+        let config = Config { founders, ..Config::new(1, "a:1") };
+        let mut raft = Raft::new(config, Restored::default(), boot, Duration::ZERO).unwrap();
+        let welcome = Body::Welcome { cluster: 7, receiver: 10 };
+        for (from, body) in [(2, Body::FormationEmpty), (4, welcome), (3, Body::FormationEmpty)] {
+            let message = Message { term: 0, incarnation: u128::from(from) * 10, group: 0, body };
+            raft.handle(Duration::ZERO, Input::Message { from, message });
+        }
+        assert_eq!(raft.identity.cluster, 7);
+        assert!(raft.log.formation().is_none());
     }
 
     /// Regression test for simulator seed 9599: a node that had applied its first entry restarted without a cluster id.
