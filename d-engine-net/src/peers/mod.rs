@@ -47,7 +47,7 @@ pub enum PeerEvent {
         /// The messages.
         messages: Vec<Message>,
     },
-    /// Messages to a peer may be lost: all that were sent since it was connected.
+    /// Messages to a peer may be lost: all that were sent since it was connected. Not reported for a peer that was removed.
     Unreachable {
         /// The peer.
         to: u64,

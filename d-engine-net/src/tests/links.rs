@@ -105,6 +105,24 @@ async fn messages_arrive_in_order_with_the_sender_that_its_hello_named() {
 }
 
 #[tokio::test]
+async fn a_removed_peer_is_not_reported_as_unreachable() {
+    let (mut one, two) = (Node::start(facts(1)).await, Node::start(facts(2)).await);
+    one.knows(2, &two);
+    one.connected().await;
+    one.server.peers.set_addresses(Vec::new());
+    one.knows(2, &two);
+    loop {
+        match one.next().await {
+            PeerEvent::Connected { .. } => break,
+            PeerEvent::Unreachable { why, .. } => panic!("{why}"),
+            _ => {}
+        }
+    }
+    one.server.stop().await;
+    two.server.stop().await;
+}
+
+#[tokio::test]
 async fn large_entries_travel() {
     let (mut one, mut two) = (Node::start(facts(1)).await, Node::start(facts(2)).await);
     one.knows(2, &two);

@@ -222,12 +222,11 @@ impl Link {
                 }
                 Err(why) => why,
             };
-            let is_closed = wanted.borrow().is_none();
-            if is_closed && peers.withdrawal.reason().is_some() {
+            // Nothing is wrong with a peer that this link no longer needs, and a newer link may already be connected to it.
+            if wanted.borrow().is_none() {
                 return;
             }
-            // Nothing is wrong with a peer that this node no longer needs.
-            if !is_closed && logged.len() < LOGGED_MAX && !logged.contains(&why) {
+            if logged.len() < LOGGED_MAX && !logged.contains(&why) {
                 tracing::warn!(peer = self.to, address = target.addresses.join(","), "peer unreachable: {why}");
                 logged.push(why.clone());
             }

@@ -123,8 +123,10 @@ impl NodeCore {
                 list(status.membership.voters())
             ),
         };
+        // A node without a membership waits for the peers in its configuration.
+        let is_needed = |node: u64| status.membership.members.is_empty() || status.membership.member(node).is_some();
         self.in_cluster(|cluster| {
-            for (node, why) in &cluster.unreachable {
+            for (node, why) in cluster.unreachable.iter().filter(|(node, _)| is_needed(**node)) {
                 text.push_str(&format!("; node {node} is unreachable: {why}"));
             }
         });
