@@ -42,6 +42,8 @@ pub(super) struct Holder {
     ousted: Notify,
     /// What to tell the peer once it is ousted.
     refusal: Mutex<Option<Refused>>,
+    /// Held while a Hello is handled. Shared with the holders that this one has ousted.
+    greeting: Arc<Mutex<()>>,
 }
 
 /// One connection's right to speak for a node id, until another connection takes it over.
@@ -103,7 +105,8 @@ impl Claims {
                 _ => return Ok(Claimed::Contested(Arc::clone(held))),
             },
         }
-        let holder = Arc::new(Holder::new(hello, wire));
+        let greeting = of_node.get(&node).map(|ousted| Arc::clone(&ousted.greeting)).unwrap_or_default();
+        let holder = Arc::new(Holder::new(hello, wire, greeting));
         of_node.insert(node, Arc::clone(&holder));
         Ok(Claimed::Won(Claim { node, holder, peers: Arc::clone(peers) }))
     }
@@ -122,7 +125,7 @@ fn superseded(node: u64, incarnation: u128, member: u128) -> Refused {
 }
 
 impl Holder {
-    fn new(hello: &Hello, wire: &v1::Hello) -> Self {
+    fn new(hello: &Hello, wire: &v1::Hello, greeting: Arc<Mutex<()>>) -> Self {
         Self {
             incarnation: hello.incarnation,
             process: wire.process,
@@ -134,6 +137,15 @@ impl Holder {
             is_ousted: AtomicBool::new(false),
             ousted: Notify::new(),
             refusal: Mutex::default(),
+            greeting,
+        }
+    }
+
+    /// Runs `handle_hello` unless this holder is ousted, so that its Hello cannot overwrite that of its successor.
+    pub(super) fn greet(&self, handle_hello: impl FnOnce()) {
+        let _greeting = lock(&self.greeting);
+        if !self.is_ousted.load(Ordering::Acquire) {
+            handle_hello();
         }
     }
 
@@ -185,15 +197,32 @@ mod tests {
     use super::*;
     use crate::Peers;
 
+    fn claim(peers: &Arc<PeersInner>) -> Claim {
+        match Claims::claim(peers, &Hello::new(2, 20), &v1::Hello::default(), None) {
+            Ok(Claimed::Won(claim)) => claim,
+            _ => panic!("the claim was refused"),
+        }
+    }
+
+    #[tokio::test]
+    async fn no_hello_of_an_ousted_connection_follows_that_of_its_successor() {
+        let peers = Peers::start(watch::channel(Hello::new(1, 10)).1, Arc::new(|_| ()));
+        let (old, mut has_to_wait) = (claim(peers.shared()), false);
+        old.holder.greet(|| has_to_wait = claim(peers.shared()).holder.greeting.try_lock().is_err());
+        assert!(has_to_wait);
+        old.holder.greet(|| panic!("an ousted connection has greeted"));
+    }
+
     #[tokio::test]
     async fn an_id_is_not_free_before_its_address_is_forgotten() {
         let peers = Peers::start(watch::channel(Hello::new(1, 10)).1, Arc::new(|_| ()));
         let peers = peers.shared();
-        let Ok(Claimed::Won(claim)) = Claims::claim(peers, &Hello::new(2, 20), &v1::Hello::default(), None) else {
-            panic!("the id is free");
-        };
-        let addresses = lock(&peers.addresses);
+        let claim = claim(peers);
+        let (pong, addresses) = (claim.holder.pong.subscribe(), lock(&peers.addresses));
         let closing = thread::spawn(move || drop(claim));
+        while pong.borrow().is_none() {
+            thread::yield_now();
+        }
         for _ in 0..50 {
             thread::sleep(Duration::from_millis(1));
             assert!(!peers.claims.of_node.try_lock().is_ok_and(|of_node| of_node.is_empty()));

@@ -154,10 +154,12 @@ impl Inbound {
                 Winner::Holder(refusal) => return Err(refusal),
             };
         };
-        self.peers.greeted_by(&hello);
-        if wire.membership_index > self.peers.successors_above(hello.node) {
-            self.peers.prefer(hello.node);
-        }
+        claim.holder.greet(|| {
+            self.peers.greeted_by(&hello);
+            if wire.membership_index > self.peers.successors_above(hello.node) {
+                self.peers.prefer(hello.node);
+            }
+        });
         self.peers.heard_from(&hello);
         Ok((self.peers.first_hello(&local, hello.node), hello, claim))
     }

@@ -138,7 +138,7 @@ impl<'a> Reader<'a> {
             return Err(Refused::because(format!("node {} changed its identity on an open connection", self.from)));
         }
         *lock(self.remote) = hello.clone();
-        self.peers.greeted_by(&hello);
+        self.holder.greet(|| self.peers.greeted_by(&hello));
         let objection = hello.objection(&self.peers.hello.borrow());
         objection.map_or(Ok(()), |why| Err(Refused::because(why)))
     }
