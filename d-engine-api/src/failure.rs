@@ -91,7 +91,7 @@ impl FailureKind {
         PHRASES.iter().find(|(phrase, _)| message.contains(phrase)).map_or(Self::Other, |(_, kind)| *kind)
     }
 
-    /// Returns whether a connection was refused because of a missing or rejected certificate.
+    /// Returns whether a connection was refused because of a missing or rejected certificate, or mismatched TLS settings.
     pub fn is_about_certificates(self) -> bool {
         matches!(
             self,

@@ -19,7 +19,7 @@ use crate::common::output::Format;
 
 /// The status of the leader, confirmed by a quorum.
 async fn status_of_leader(connection: &Client) -> Result<NodeStatus, Failure> {
-    connection.confirmed_status().await.or_check("").map_err(|failure| failure.next("d-engine status"))
+    connection.confirmed_status().await.or_check("d-engine status")
 }
 
 /// Returns the leader priorities of the voters that respond promptly, or none if they are all equal.

@@ -19,12 +19,12 @@ const SOON_S: u64 = 30 * DAY_S;
 /// Within this time it is a problem: not everybody looks every day.
 const VERY_SOON_S: u64 = 7 * DAY_S;
 
-/// Whether a node was reached, but the connection was refused because of a certificate.
+/// Whether a node was reached, but the connection was refused because of a certificate or mismatched TLS settings.
 pub(super) fn is_about_certificates(why: &str) -> bool {
     FailureKind::of_text(why).is_about_certificates()
 }
 
-/// A node to which no connection is possible because of TLS.
+/// Reports a node that is unreachable because of TLS.
 pub(super) fn refused(node: &NodeView, name: &str, why: &str) -> Finding {
     let finding = Finding::problem(CERTIFICATES, format!("cannot connect to {name}: {why}")).of(node.node);
     // In the other cases no certificate is at fault, and `why` names the flag to change.

@@ -136,7 +136,7 @@ fn the_commands_that_certs_dev_prints_work_as_printed() {
     let status = json(&common::Ran::from(command.output().unwrap()).ok());
     assert!(status["nodes"][0]["certificate_expires_at"].as_u64().is_some(), "{status}");
 
-    for command in [&["get", "k"][..], &["member", "list"], &["snapshot", "save", "-"]] {
+    for command in [&["get", "k"][..], &["member", "list"], &["leader", "transfer", "1"], &["snapshot", "save", "-"]] {
         let plain = run(&[command, &["--endpoints", &address]].concat()).failed(1, "requires TLS");
         assert!(!plain.err.contains("retry") && plain.err.contains("--tls-ca FILE"), "{plain:?}");
     }
