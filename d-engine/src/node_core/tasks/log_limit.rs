@@ -127,23 +127,27 @@ struct Follower {
     /// The bytes of a snapshot that have been sent to it.
     sent: u64,
     /// When the current transfer was first seen.
-    receives_since: Option<Instant>,
+    transfer_seen_at: Option<Instant>,
+    /// A transfer has ended, and `matched` has not advanced since.
+    has_failed_transfer: bool,
     moved_at: Instant,
 }
 
 impl Follower {
     fn new(matched: u64, now: Instant) -> Self {
-        Self { matched, sent: 0, receives_since: None, moved_at: now }
+        Self { matched, sent: 0, transfer_seen_at: None, has_failed_transfer: false, moved_at: now }
     }
 
     fn observe(&mut self, matched: u64, transfer: Option<TransferProgress>, now: Instant, stall_limit: Duration) {
-        // Each retry sends its first chunks before a follower with a full disk refuses them, so a brief transfer proves nothing.
-        self.receives_since = transfer.as_ref().map(|_| self.receives_since.unwrap_or(now));
-        let has_lasted = self.receives_since.is_some_and(|since| now - since >= stall_limit / 2);
+        let has_ended = self.transfer_seen_at.is_some() && transfer.is_none();
+        self.has_failed_transfer = (self.has_failed_transfer || has_ended) && matched <= self.matched;
+        self.transfer_seen_at = transfer.as_ref().map(|_| self.transfer_seen_at.unwrap_or(now));
+        // Each retry sends its first chunks before a follower with a full disk refuses them, so a brief retry proves nothing.
+        let counts = !self.has_failed_transfer || self.transfer_seen_at.is_some_and(|at| now - at >= stall_limit / 2);
         let sent = transfer.as_ref().map_or(0, |transfer| transfer.done);
         // An installation shows no progress, however long it takes.
         let is_installing = transfer.is_some_and(|transfer| transfer.done == transfer.total);
-        if matched > self.matched || has_lasted && (sent > self.sent || is_installing) {
+        if matched > self.matched || counts && (sent > self.sent || is_installing) {
             self.moved_at = now;
         }
         (self.matched, self.sent) = (matched, sent);
@@ -211,13 +215,13 @@ mod tests {
     }
 
     #[test]
-    fn transfers_that_are_refused_again_and_again_are_no_progress() {
+    fn only_the_first_of_repeatedly_refused_transfers_counts_as_progress() {
         let start = Instant::now();
         let mut follower = Follower::new(5, start);
         for (step, done) in (1..40).zip([Some(4), Some(9), None].into_iter().cycle()) {
             let transfer = done.map(|done| TransferProgress { done, total: 9 });
             follower.observe(5, transfer, start + step * INTERVAL, 8 * INTERVAL);
         }
-        assert_eq!(follower.moved_at, start);
+        assert_eq!(follower.moved_at, start + 2 * INTERVAL);
     }
 }
