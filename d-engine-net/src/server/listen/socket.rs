@@ -1,4 +1,4 @@
-//! A listening socket whose port is free as soon as it is dropped.
+//! A listening socket whose port, on Linux, is free as soon as it is dropped.
 
 use std::io;
 use std::net::{Shutdown, SocketAddr};
@@ -6,7 +6,7 @@ use std::net::{Shutdown, SocketAddr};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream, ToSocketAddrs};
 
-/// The socket of a port. Any [`TcpListener`] converts into one.
+/// A listening TCP socket. One that was converted from a [`TcpListener`] is only closed when dropped, not shut down.
 #[derive(Debug)]
 pub struct ListenSocket {
     listener: TcpListener,
