@@ -252,7 +252,7 @@ async fn main() -> ExitCode {
         let found = match arguments.degraded {
             true => Probe::ALL.iter().all(|probe| text.contains(&probe.violation())),
             false if arguments.app => text.contains(app::BALANCES_DIFFER),
-            false => !text.is_empty(),
+            false => report.is_history_wrong,
         };
         eprintln!(
             "{}",

@@ -166,7 +166,9 @@ async fn check(
     report.unknown = history.unknown.load(Ordering::Relaxed);
     report.refused = history.refused.load(Ordering::Relaxed);
     let changes: Vec<Change> = changes.into_iter().collect();
-    violations.extend(history::judge(&operations, &changes, SEARCH_STEPS_MAX));
+    let findings = history::judge(&operations, &changes, SEARCH_STEPS_MAX);
+    report.is_history_wrong |= !findings.is_empty();
+    violations.extend(findings);
     report.operations += operations.len() as u64;
     report.keys += history::keys(&operations).len() as u64;
     if !violations.is_empty() {

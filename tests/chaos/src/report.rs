@@ -35,6 +35,8 @@ pub(crate) struct Report {
     /// How many corruptions had each outcome, by engine and kind of file.
     pub(crate) outcomes: BTreeMap<String, Vec<(&'static str, u64)>>,
     pub(crate) violations: Vec<String>,
+    /// A checker has rejected the recorded history. Other violations may only mean that the run failed.
+    pub(crate) is_history_wrong: bool,
 }
 
 impl Report {

@@ -99,7 +99,9 @@ impl Workload for ApiServer {
         let mut observed = std::mem::take(&mut *self.round.observed());
         observed.count_in(report);
         report.violations.append(&mut observed.violations);
-        report.violations.extend(end.map_or_else(|why| vec![why], |end| self.checker.check(&observed, end)));
+        let findings = end.map(|end| self.checker.check(&observed, end));
+        report.is_history_wrong |= findings.as_ref().is_ok_and(|findings| !findings.is_empty());
+        report.violations.extend(findings.unwrap_or_else(|why| vec![why]));
         report.keys = self.checker.key_count() as u64;
         if !report.violations.is_empty() {
             let _ = fs::write(directory.join("history.txt"), observed.lines());
