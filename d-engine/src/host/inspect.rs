@@ -50,7 +50,6 @@ mod linux {
     use std::path::Path;
 
     use d_engine_api::Host;
-    use procfs::process::Process;
 
     const CLOCK_SOURCES: &str = "/sys/devices/system/clocksource/clocksource0";
 
@@ -60,13 +59,26 @@ mod linux {
         let sources = read(format!("{CLOCK_SOURCES}/available_clocksource")).unwrap_or_default();
         let others = sources.split_whitespace().filter(|source| host.clock_source.as_deref() != Some(source));
         host.other_clock_sources = others.map(str::to_owned).collect();
-        let Ok(process) = Process::myself() else { return };
-        // The directory that is read to count them takes one itself.
-        host.files_open = process.fd_count().ok().map(|count| count.saturating_sub(1) as u64);
-        if let Ok(status) = process.status() {
-            let bytes = |kibibytes: Option<u64>| kibibytes.map(|kibibytes| kibibytes << 10);
-            (host.memory_used, host.memory_swapped) = (bytes(status.vmrss), bytes(status.vmswap));
+        host.files_open = files_open();
+        // The process name in this file need not be UTF-8.
+        let status = fs::read("/proc/self/status").unwrap_or_default();
+        let status = String::from_utf8_lossy(&status);
+        (host.memory_used, host.memory_swapped) = (bytes_of(&status, "VmRSS:"), bytes_of(&status, "VmSwap:"));
+    }
+
+    fn files_open() -> Option<u64> {
+        const DESCRIPTORS: &str = "/proc/self/fd";
+        // Since Linux 6.2, the size is the number of entries. Listing them opens one more descriptor.
+        match fs::metadata(DESCRIPTORS).ok()?.len() {
+            0 => Some(fs::read_dir(DESCRIPTORS).ok()?.count().saturating_sub(1) as u64),
+            count => Some(count),
         }
+    }
+
+    /// Parses a line such as `VmRSS: 1024 kB`.
+    fn bytes_of(status: &str, label: &str) -> Option<u64> {
+        let value = status.lines().find_map(|line| line.strip_prefix(label))?;
+        value.strip_suffix("kB")?.trim().parse::<u64>().ok().map(|kibibytes| kibibytes << 10)
     }
 
     fn read(path: impl AsRef<Path>) -> Option<String> {
@@ -84,6 +96,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let host = inspect_host(&dir.path().join("not/there/yet"));
         assert!(host.boot.is_some() && host.memory_used < host.memory_max, "{host:?}");
+        assert!(host.memory_used > Some(1 << 20), "{host:?}");
         assert!(host.files_open.is_some_and(|open| open > 2) && host.files_open < host.files_max, "{host:?}");
         assert!(matches!(&host.directories[..], [one] if one.used == 0 && one.free > 0 && one.free <= one.total));
     }
