@@ -14,11 +14,10 @@ use d_engine_core::{ApplyResult, DigestView, Entry, Error, LogId, Result, StateD
 use d_engine_raft::NodeId;
 
 use super::mark::Mark;
-use super::snapshots::PAUSE_PERCENT;
 use crate::damage::origin::Origin;
 use crate::damage::{Damage, is_damage};
 use crate::event_loop::EventLoop;
-use crate::host::memory;
+use crate::host::memory::{self, PAUSE_PERCENT, SHORT_PERCENT};
 use crate::util::sync::lock;
 use crate::util::threads::{catch, spawn};
 use crate::view::View;
@@ -176,6 +175,8 @@ impl Replica {
         memory_bytes: Option<u64>,
     ) -> Result<StateDigest> {
         let (mut due, mut measured_at) = (Instant::now(), Instant::now());
+        let is_above = |percent: u64| memory_bytes.is_some_and(|bytes| memory::is_above(percent, bytes));
+        let ceiling = memory_ceiling(is_above);
         view.digest(&mut |bytes| {
             let now = Instant::now();
             let slowdown = if self.is_busy.swap(false, Ordering::Relaxed) { BUSY_SLOWDOWN } else { 1.0 };
@@ -188,9 +189,12 @@ impl Replica {
             }
             if now - measured_at >= MEMORY_INTERVAL {
                 measured_at = now;
-                // The view retains all data that is overwritten meanwhile, up to a second copy.
-                if memory_bytes.is_some_and(|bytes| memory::is_above(PAUSE_PERCENT, bytes)) {
-                    return Err(Error::backend("the check was cancelled, because the node is short of memory"));
+                if is_above(ceiling) {
+                    // Free memory that the allocator retains would look used.
+                    d_engine_core::release_free_memory();
+                    if is_above(ceiling) {
+                        return Err(Error::backend("the check was cancelled, because the node is short of memory"));
+                    }
                 }
             }
             Ok(())
@@ -248,6 +252,14 @@ impl Replica {
     }
 }
 
+/// Returns the percentage of the memory limit above which a check that starts now is cancelled.
+///
+/// Its view retains all data that is overwritten meanwhile, up to a second copy. A node near its quota can be above [`PAUSE_PERCENT`]
+/// without any view, so it may grow by one more per cent, unless it would then reject writes.
+fn memory_ceiling(is_above: impl Fn(u64) -> bool) -> u64 {
+    (PAUSE_PERCENT..SHORT_PERCENT).find(|percent| !is_above(percent - 1)).unwrap_or(SHORT_PERCENT)
+}
+
 /// Computing a digest does not change the state, so a panic only leaves this replica unchecked.
 fn guarded<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     catch(work).unwrap_or_else(|what| Err(Error::backend(format!("the state machine panicked: {what}"))))
@@ -258,5 +270,16 @@ fn log_verdict(node: NodeId, report: &CheckReport) {
     tracing::info!(node, index, verdict, "consistency check finished");
     if report.verdict.is_alarm() {
         tracing::error!(node, index, verdict, "consistency check failed: {report}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_has_memory_for_writes_has_memory_for_a_check() {
+        let ceilings = [10.0, 83.9, 84.9, 88.5, 91.5, 97.0].map(|used| memory_ceiling(|percent| used > percent as f64));
+        assert_eq!(ceilings, [85, 85, 86, 90, 92, 92]);
     }
 }

@@ -31,9 +31,6 @@ const START_DELAY: Duration = Duration::from_secs(1);
 /// The disk space that a chunk is assumed to waste in the log, which starts a new page after each fsync.
 const PADDING_BYTES: u64 = 4096;
 
-/// The percentage of the memory limit above which applying pauses during a build.
-pub(super) const PAUSE_PERCENT: u64 = 85;
-
 /// The outcome of a snapshot build.
 pub(crate) struct Built {
     at: LogId,
@@ -234,7 +231,7 @@ impl Snapshots {
     pub(crate) fn is_short_of_memory(&self) -> bool {
         let data_bytes = || self.machine.key_value_counts()?.memory_bytes;
         self.progress.building.as_ref().is_some_and(|thread| !thread.is_finished())
-            && data_bytes().is_some_and(|bytes| memory::is_above(PAUSE_PERCENT, bytes))
+            && data_bytes().is_some_and(|bytes| memory::is_above(memory::PAUSE_PERCENT, bytes))
     }
 
     /// Blocks while [`is_short_of_memory`](Snapshots::is_short_of_memory).

@@ -8,6 +8,11 @@ use std::time::{Duration, Instant};
 use crate::util::os;
 use crate::util::sync::lock;
 
+/// The percentage of the limit above which applying pauses while a snapshot is built.
+pub(crate) const PAUSE_PERCENT: u64 = 85;
+/// The percentage of the limit above which the node rejects writes that add data, regardless of the quota.
+pub(crate) const SHORT_PERCENT: u64 = 92;
+
 /// How long the limits are cached. An operator can change them while the process runs.
 const CACHED_FOR: Duration = Duration::from_secs(1);
 /// The default stack size of a thread, all of which counts against a resource limit.

@@ -28,8 +28,6 @@ use crate::util::threads::spawn_blocking;
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Less data than this fits on any member, so the node measures and asks nothing.
 const SMALL_BYTES: u64 = 512 << 10;
-/// The share of the process's memory limit, in per cent, above which it has no room regardless of the quota.
-const SHORT_PERCENT: u64 = 92;
 /// A generous estimate of the memory that a command adds, as a multiple of its encoded size.
 const GROWTH_FACTOR: u64 = 64;
 /// The limit on history if there is neither a quota nor `limits.max_history_bytes`.
@@ -142,7 +140,7 @@ impl NodeCore {
                 true => quotas.own_max.load(Ordering::Relaxed),
                 false => self.config.quota_bytes(memory::limit()).unwrap_or(UNLIMITED),
             };
-            let is_short = || own_max != UNLIMITED && memory::is_above(SHORT_PERCENT, data);
+            let is_short = || own_max != UNLIMITED && memory::is_above(memory::SHORT_PERCENT, data);
             if is_short() {
                 // Free memory that the allocator retains would look used. An error means that the runtime is shutting down.
                 let _ = spawn_blocking(d_engine_core::release_free_memory).await;
