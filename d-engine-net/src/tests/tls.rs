@@ -272,6 +272,27 @@ async fn a_peer_without_tls_reads_why_it_is_refused() {
 }
 
 #[tokio::test]
+async fn a_proxy_without_a_backend_is_not_reported_as_a_server_without_tls() {
+    let files = Files::new();
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let proxy = tokio::spawn(async move {
+        loop {
+            let (mut socket, _) = listener.accept().await.unwrap();
+            socket.shutdown().await.unwrap();
+            // Closing with unread bytes would send a reset.
+            let _ = socket.read_to_end(&mut Vec::new()).await;
+        }
+    });
+    for result in [call(&address, Some(files.client("client"))).await, dial(files.node(true), &address).await] {
+        let why = result.unwrap_err();
+        assert!(why.contains("closed the connection during the TLS handshake"), "{why}");
+        assert!(!d_engine_api::FailureKind::of_text(&why).is_about_certificates(), "{why}");
+    }
+    proxy.abort();
+}
+
+#[tokio::test]
 async fn a_handshake_that_stops_half_way_is_ended_by_the_server() {
     let files = Files::new();
     let server = Node::start(1, Some(files.node(true))).await.server;

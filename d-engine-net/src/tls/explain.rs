@@ -135,7 +135,10 @@ pub(super) fn dialling(error: &io::Error) -> String {
     match tls_error(error) {
         Some(Error::InvalidMessage(_) | Error::AlertReceived(AlertDescription::ProtocolVersion)) => PLAIN.to_owned(),
         Some(error) => of_connection(error),
-        None if error.kind() == io::ErrorKind::UnexpectedEof => PLAIN.to_owned(),
+        // A node without TLS responds with an alert. A stopping node, or a proxy without a backend, just closes the connection.
+        None if error.kind() == io::ErrorKind::UnexpectedEof => {
+            "the server closed the connection during the TLS handshake".to_owned()
+        }
         None => error.to_string(),
     }
 }
