@@ -58,7 +58,7 @@ jobs:
     container:
       image: rust:1.95-bookworm
       options: --privileged --init
-    timeout-minutes: 240
+    timeout-minutes: 360
     strategy:
       fail-fast: false
       matrix:
