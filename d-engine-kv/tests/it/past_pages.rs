@@ -150,7 +150,9 @@ fn performance_of_past_pages() {
             ratio_max = past.div_duration_f64(present).max(ratio_max);
         }
     }
-    assert!(ratio_max <= 3.0, "a past page takes up to {ratio_max:.1} times as long");
+    // The dev profile slows a scan of the undo log more than a scan of the present keys.
+    let allowed = if cfg!(debug_assertions) { 4.0 } else { 3.0 };
+    assert!(ratio_max <= allowed, "a past page takes up to {ratio_max:.1} times as long");
 }
 
 /// Counts the pairs that are read through its views.
