@@ -39,7 +39,7 @@ pub(crate) use synced::{first_open, synced};
 use tempfile::TempDir;
 pub(crate) use torn::torn;
 
-use crate::crash::process::{Child, SILENCE_MAX, is_child};
+use crate::crash::process::{Child, SILENCE_MAX, is_child, report_progress};
 use crate::crash::subject::{Subject, Unreadable};
 use crate::reopen::open_patiently;
 use crate::suite::law::{Early, LawResult, Violation, Why, not_checked};
@@ -107,6 +107,7 @@ impl<'a, S: Subject> Setup<'a, S> {
 
     /// Opens a store and reads it.
     async fn open_and_read(&self, subject: &S, when: &str) -> Result<S::State, Violation> {
+        report_progress("opening and reading the store");
         let store = self.why.ok(&format!("{when}, opening the store"), open_patiently(|| subject.open()).await)?;
         let unreadable =
             |error: Unreadable| self.why.violation(format!("{when}, the store is readable"), error.describe());
@@ -143,7 +144,7 @@ pub(crate) fn checked_elsewhere(child: &Child, why: Why, suite: &str, law: &str)
         return not_checked(NO_CHILD);
     }
     if !is_child() {
-        // The process waits for others in turn, and notices when one of them hangs.
+        // The longer limit lets the child report a hang of its own children first.
         let job = ["law".as_ref(), suite.as_ref(), law.as_ref()];
         return judged_within(child, why, &job, 4 * SILENCE_MAX);
     }

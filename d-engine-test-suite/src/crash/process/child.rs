@@ -18,6 +18,13 @@ pub(crate) fn job() -> Option<Vec<OsString>> {
     Some(job.to_str()?.split(FIELD).map(OsString::from).collect())
 }
 
+/// Tells the parent what comes next, if this process checks a whole law. A law may take longer than the parent waits for a line.
+pub(crate) fn report_progress(doing: &str) {
+    if std::env::var(JOB).is_ok_and(|job| job.split(FIELD).next() == Some("law")) {
+        say_to_parent(&["doing", doing]);
+    }
+}
+
 /// Says a line to the parent. Without a parent there is nothing left to do.
 pub(crate) fn say_to_parent(fields: &[&str]) {
     let text = fields.join(&FIELD.to_string()).replace('\n', " ");

@@ -4,7 +4,7 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::crash::process::{Child, FIELD, SILENCE_MAX, Said, say_to_parent, wait_for_word};
+use crate::crash::process::{Child, FIELD, SILENCE_MAX, Said, report_progress, say_to_parent, wait_for_word};
 use crate::crash::redirect;
 use crate::crash::subject::{History, Style, Subject};
 use crate::crash::{damage, failed_calls, failed_methods, full_disk, torn};
@@ -111,7 +111,10 @@ pub(crate) fn judged_within(child: &Child, why: Why, job: &[&OsStr], silence_max
                     ["held"] => return Ok(Outcome::Held),
                     ["not checked", reason] => return Ok(Outcome::NotChecked { why: reason.to_owned() }),
                     ["broken", expected, found] => return Err(why.violation(expected, found)),
-                    ["doing", what] => doing = what.to_owned(),
+                    ["doing", what] => {
+                        report_progress(what);
+                        doing = what.to_owned();
+                    }
                     _ => return Err(unexpected(why, &doing, line)),
                 }
             }

@@ -79,6 +79,7 @@ impl Child {
 
     /// Starts the process. `wrapper` is a command line to put in front, such as that of strace.
     pub(crate) fn start(&self, why: Why, job: &[&OsStr], wrapper: &[OsString]) -> Result<Process, Violation> {
+        report_progress("using the store in a child process");
         let doing = "starting the test binary as a child process";
         why.ok(doing, self.spawn(job, wrapper).map_err(|error| Error::io(doing, error)))
     }
@@ -225,6 +226,26 @@ impl Drop for Process {
 #[cfg(target_os = "linux")]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_process_that_checks_a_law_reports_its_progress_and_that_of_its_children() {
+        let (child, why) = (Child::of_this_test(), Why("a test"));
+        match std::env::var(JOB).as_deref() {
+            Ok("law") => return jobs::answer(jobs::judged_elsewhere(&child, why, &["damage".as_ref()])),
+            Ok(_) => {
+                report_progress("not part of this job's protocol");
+                jobs::announce("reading");
+                return say_to_parent(&["held"]);
+            }
+            Err(_) => {}
+        }
+        let mut process = child.start(why, &["law".as_ref()], &[]).unwrap();
+        let mut lines = Vec::new();
+        while let Said::Line(line) = process.listen(SILENCE_MAX).unwrap() {
+            lines.push(line.replace(FIELD, ": "));
+        }
+        assert_eq!(lines, ["doing: using the store in a child process", "doing: reading", "held"]);
+    }
 
     #[test]
     fn a_process_that_hangs_goes_with_the_program_that_runs_it() {

@@ -16,6 +16,7 @@ use self::disk_model::{DiskModel, Survivors};
 use self::syscalls::{self as trace, Call};
 use crate::crash::Setup;
 use crate::crash::files::{files_below, in_memory};
+use crate::crash::process::report_progress;
 use crate::crash::process::{FIELD, MARK};
 use crate::crash::subject::{History, Style, Subject};
 use crate::reopen::{counted, open_patiently};
@@ -192,6 +193,7 @@ impl<'a, S: Subject> Images<'a, S> {
 
     /// The store over what a crash leaves, in a directory that the next one empties.
     pub(crate) fn make(&self, disk: &DiskModel, survivors: &mut Survivors<'_>) -> Result<S, Violation> {
+        report_progress("checking a crash image");
         let place = self.scratch.path().join("image");
         let made = match fs::remove_dir_all(&place) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
