@@ -15,7 +15,7 @@ use d_engine_core::Error;
 
 use super::Setup;
 use super::files::in_memory;
-use super::process::{FIELD, SILENCE_MAX, Said};
+use super::process::{FIELD, SILENCE_MAX, Said, report_progress};
 use super::strace::{Images, SEED, Step, Traced, syscalls};
 use super::subject::{History, Style, Subject};
 use super::synced::expect_synced;
@@ -224,6 +224,7 @@ impl<S: Subject> Trial<'_, S> {
         let job = ["tour".as_ref(), S::NAME.as_ref(), self.dir.as_os_str(), last.as_ref(), is_on_tour.as_ref()];
         let (mut process, mut lines) = (self.setup.child.start(why, &job, &strace)?, Vec::new());
         let death = loop {
+            report_progress("injecting an I/O error");
             match why.ok("reading the output of the child process", process.listen(SILENCE_MAX).map_err(Error::from))? {
                 Said::Line(line) => lines.push(line),
                 Said::Nothing => break Some(format!("no output for {} s", SILENCE_MAX.as_secs())),

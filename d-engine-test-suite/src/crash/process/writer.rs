@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use d_engine_core::Error;
 
 use crate::crash::Setup;
-use crate::crash::process::{Process, SILENCE_MAX, Said};
+use crate::crash::process::{Process, SILENCE_MAX, Said, report_progress};
 use crate::crash::subject::{History, Style, Subject};
 use crate::suite::law::{Violation, Why};
 
@@ -80,6 +80,7 @@ impl<'a, S: Subject> Writer<'a, S> {
                     if let Some(rest) = line.strip_prefix(word) {
                         return Ok(rest.trim_start_matches(crate::crash::process::FIELD).to_owned());
                     }
+                    report_progress("using the store in a child process");
                     self.note(&line);
                     self.expect_no_failure()?;
                 }

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use super::{StorageEngineBuilder, expect_log};
 use crate::crash::files::files_below;
-use crate::crash::process::Child;
+use crate::crash::process::{Child, report_progress};
 use crate::crash::redirect::BuilderIn;
 use crate::crash::subject::Subject;
 use crate::crash::{checked_elsewhere, crash_laws};
@@ -106,6 +106,7 @@ pub async fn purge_shrinks_disk_use<B: StorageEngineBuilder>(builder: &B, child:
     let mut data = vec![0; LEN];
     let mut last = Vec::new();
     for index in 1..=ENTRIES {
+        report_progress("filling and purging the log");
         random.fill(&mut data);
         last = vec![Entry::new(index, 1, EntryKind::Command, &data)];
         why.ok("persisting 256 KiB of entries", log.persist_entries(last.clone()).await)?;
