@@ -10,7 +10,9 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use d_engine_api::{CheckReport, DigestReport};
-use d_engine_core::{ApplyResult, DigestView, Entry, Error, LogId, Result, StateDigest, StateMachine, checksum};
+use d_engine_core::{
+    ApplyResult, DigestView, Entry, Error, LogId, Result, StateDigest, StateMachine, checksum, release_free_memory,
+};
 use d_engine_raft::NodeId;
 
 use super::mark::Mark;
@@ -176,7 +178,7 @@ impl Replica {
     ) -> Result<StateDigest> {
         let (mut due, mut measured_at) = (Instant::now(), Instant::now());
         let is_above = |percent: u64| memory_bytes.is_some_and(|bytes| memory::is_above(percent, bytes));
-        let ceiling = memory_ceiling(is_above);
+        let ceiling = memory_ceiling(is_above, release_free_memory);
         view.digest(&mut |bytes| {
             let now = Instant::now();
             let slowdown = if self.is_busy.swap(false, Ordering::Relaxed) { BUSY_SLOWDOWN } else { 1.0 };
@@ -189,12 +191,8 @@ impl Replica {
             }
             if now - measured_at >= MEMORY_INTERVAL {
                 measured_at = now;
-                if is_above(ceiling) {
-                    // Free memory that the allocator retains would look used.
-                    d_engine_core::release_free_memory();
-                    if is_above(ceiling) {
-                        return Err(Error::backend("the check was cancelled, because the node is short of memory"));
-                    }
+                if is_above_after_release(ceiling, is_above, release_free_memory) {
+                    return Err(Error::backend("the check was cancelled, because the node is short of memory"));
                 }
             }
             Ok(())
@@ -255,9 +253,22 @@ impl Replica {
 /// Returns the percentage of the memory limit above which a check that starts now is cancelled.
 ///
 /// Its view retains all data that is overwritten meanwhile, up to a second copy. A node near its quota can be above [`PAUSE_PERCENT`]
-/// without any view, so it may grow by one more per cent, unless it would then reject writes.
-fn memory_ceiling(is_above: impl Fn(u64) -> bool) -> u64 {
-    (PAUSE_PERCENT..SHORT_PERCENT).find(|percent| !is_above(percent - 1)).unwrap_or(SHORT_PERCENT)
+/// without any view, so it may grow by one or two percentage points. The ceiling stays below the level at which writes are rejected.
+fn memory_ceiling(is_above: impl Fn(u64) -> bool, release: impl FnOnce()) -> u64 {
+    const HIGHEST: u64 = SHORT_PERCENT - 1;
+    if !is_above_after_release(PAUSE_PERCENT - 1, &is_above, release) {
+        return PAUSE_PERCENT;
+    }
+    (PAUSE_PERCENT..HIGHEST).find(|percent| !is_above(percent - 1)).unwrap_or(HIGHEST)
+}
+
+/// Free memory that the allocator retains looks used, so it is released before a high measurement counts.
+fn is_above_after_release(percent: u64, is_above: impl Fn(u64) -> bool, release: impl FnOnce()) -> bool {
+    if !is_above(percent) {
+        return false;
+    }
+    release();
+    is_above(percent)
 }
 
 /// Computing a digest does not change the state, so a panic only leaves this replica unchecked.
@@ -277,9 +288,18 @@ fn log_verdict(node: NodeId, report: &CheckReport) {
 mod tests {
     use super::*;
 
+    fn ceiling(live: f64, free: f64) -> u64 {
+        let used = std::cell::Cell::new(live + free);
+        memory_ceiling(|percent| used.get() > percent as f64, || used.set(live))
+    }
+
     #[test]
-    fn a_node_that_has_memory_for_writes_has_memory_for_a_check() {
-        let ceilings = [10.0, 83.9, 84.9, 88.5, 91.5, 97.0].map(|used| memory_ceiling(|percent| used > percent as f64));
-        assert_eq!(ceilings, [85, 85, 86, 90, 92, 92]);
+    fn a_check_near_the_quota_has_room_but_ends_before_writes_are_rejected() {
+        assert_eq!([10.0, 83.9, 84.9, 88.5, 90.5, 97.0].map(|live| ceiling(live, 0.0)), [85, 85, 86, 90, 91, 91]);
+    }
+
+    #[test]
+    fn free_memory_does_not_raise_the_ceiling() {
+        assert_eq!(ceiling(72.0, 19.0), 85);
     }
 }
