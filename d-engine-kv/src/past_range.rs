@@ -236,6 +236,7 @@ impl Counts {
     pub(crate) fn remember(&self, revision: u64, range: StoreRange, count: u64) {
         if range.bounds_len() <= COUNTED_BOUNDS_LEN_MAX {
             let mut counts = lock(&self.0);
+            counts.retain(|counted| counted.revision != revision || counted.range != range);
             if counts.len() == COUNTS_MAX {
                 counts.pop_front();
             }
@@ -245,5 +246,22 @@ impl Counts {
 
     pub(crate) fn clear(&self) {
         lock(&self.0).clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_count_does_not_evict_the_others() {
+        let (counts, all, part) = (Counts::default(), StoreRange::users(), StoreRange::of_keys(b"k", None));
+        counts.remember(1, all.clone(), 10);
+        counts.remember(2, part.clone(), 20);
+        for _ in 0..COUNTS_MAX {
+            counts.remember(2, all.clone(), 30);
+        }
+        let known = [counts.known(1, &all), counts.known(2, &part), counts.known(2, &all)];
+        assert_eq!(known, [Some(10), Some(20), Some(30)]);
     }
 }
