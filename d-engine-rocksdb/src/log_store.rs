@@ -24,6 +24,8 @@ const STATE: &str = "log_state";
 const STATE_VERSION: u8 = 1;
 /// The size of the buffers that the entries of one read share.
 const READ_BUFFER_BYTES: usize = 64 << 10;
+/// The number of entries for which a read reserves memory in advance, at most.
+const RESERVED_ENTRIES_MAX: u64 = 16 << 10;
 
 /// The Raft log of one data directory.
 ///
@@ -232,7 +234,10 @@ impl RocksLogStore {
                 return Err(self.corrupt(index, &place));
             }
             bytes += entry.encoded_len();
-            if !entries.is_empty() && bytes > max_bytes {
+            if entries.is_empty() {
+                // Assumes that the other entries are as large as the first.
+                entries.reserve(((to - from + 1).min(RESERVED_ENTRIES_MAX) as usize).min(max_bytes / bytes));
+            } else if bytes > max_bytes {
                 break;
             }
             entries.push(entry);

@@ -77,7 +77,7 @@ async fn performance_meets_the_published_targets() {
     let millis = Duration::from_millis;
     persist.median_at_most("persisting 10,000 entries, with a flush,", millis(100));
     entry.median_at_most("entry", millis(1));
-    // An entry is decoded and checked, and the blocks of a file are uncompressed: ten times what an entry in memory takes.
+    // Ten times the target for a log in memory, because each entry is copied, decoded and verified.
     get.median_at_most("get_entries of 10,000", millis(10));
     last.median_at_most("last_index", Duration::from_micros(100));
     purge.median_at_most("purging 10,000", millis(100));
