@@ -369,7 +369,13 @@ pub(super) const STEPS: &[Step] = &[
         Timed,
         "timed-examples",
         "the same in the examples",
-        Tests(concat!(tools!(), "-p custom-storage-engine --tests", timed!())),
+        // The limits apply to optimised storage. Other steps leave SQLite unoptimised, which builds faster.
+        Tests(concat!(
+            tools!(),
+            "--config=profile.dev.package.libsqlite3-sys.opt-level=2 --config=profile.dev.package.rusqlite.opt-level=2 \
+             -p custom-storage-engine --tests",
+            timed!()
+        )),
     ),
     step(
         Timed,
