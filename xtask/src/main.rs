@@ -15,6 +15,7 @@ macro_rules! without_rocksdb {
 mod adaptor_mutants;
 mod bench;
 mod book;
+mod checkout;
 mod clients;
 mod codegen;
 mod dist;
@@ -158,6 +159,10 @@ struct Client {
 }
 
 fn main() -> ExitCode {
+    if let Err(why) = checkout::check() {
+        eprintln!("error: {why}");
+        return ExitCode::FAILURE;
+    }
     let done = match Arguments::parse().task {
         Task::Verify(arguments) => verify::verify(&arguments),
         Task::Fix => fix(),
