@@ -159,11 +159,19 @@ struct Client {
 }
 
 fn main() -> ExitCode {
-    if let Err(why) = checkout::check() {
-        eprintln!("error: {why}");
-        return ExitCode::FAILURE;
+    match run_task() {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(Failed::Reported) => ExitCode::FAILURE,
+        Err(Failed::Because(why)) => {
+            eprintln!("error: {why}");
+            ExitCode::FAILURE
+        }
     }
-    let done = match Arguments::parse().task {
+}
+
+fn run_task() -> Result<(), Failed> {
+    checkout::check()?;
+    match Arguments::parse().task {
         Task::Verify(arguments) => verify::verify(&arguments),
         Task::Fix => fix(),
         Task::Codegen { check } => codegen::codegen(check).map_err(Failed::Because),
@@ -195,14 +203,6 @@ fn main() -> ExitCode {
         Task::Chaos(Forwarded { arguments }) => chaos("chaos", &arguments),
         Task::BadTraffic(Forwarded { arguments }) => chaos("bad-traffic", &arguments),
         Task::Bench(benchmark) => bench::bench(&benchmark),
-    };
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(Failed::Reported) => ExitCode::FAILURE,
-        Err(Failed::Because(why)) => {
-            eprintln!("error: {why}");
-            ExitCode::FAILURE
-        }
     }
 }
 
