@@ -179,6 +179,34 @@ async fn an_empty_node_takes_no_members_id_and_stays_out_once_it_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_joining_node_asks_again_if_the_next_leader_discards_its_addition() {
+    for has_seeds in [true, false] {
+        let places = OverTcp::new(4);
+        let member = |own| config(&places, own, &[1, 2, 3]);
+        let mut followers = numbered(&places).await;
+        shut_down([followers.remove(0)]).await;
+        // With this timeout, it keeps leading without a quorum.
+        let leader = start(member(1).election_timeout_ms(200, 60_000)).await;
+        let transfer = || leader.operate(Operation::Transfer { to: 1 });
+        eventually(|| async { transfer().await.map_err(|_| d_engine::ClientError::Busy) }).await;
+        eventually(|| leader.put("k", "v")).await;
+        shut_down(followers).await;
+
+        let joining = if has_seeds { member(4) } else { config(&places, 4, &[]).id(4).join(places.address(1)) };
+        let newcomer = start(joining.request_timeout_ms(1000)).await;
+        until("the leader has appended the change", || leader.status().members.len() == 4).await;
+        // Its request times out, and its next round finds it listed.
+        assert!(newcomer.wait_ready(std::time::Duration::from_secs(2)).await.is_err());
+        assert_eq!(newcomer.status().cluster, 0, "a learner is welcomed only once its addition has committed");
+        shut_down([leader]).await;
+        let majority = join_all([2, 3].map(|own| start(member(own)))).await;
+        until("the majority has a leader", || majority.iter().any(|node| node.status().is_leader())).await;
+        let _former_leader = start(member(1)).await;
+        votes_with_the_data(&newcomer).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_derived_id_is_taken_stops_until_it_is_given_another() {
     let places = OverTcp::new(2);
     let joining = config(&places, 2, &[1]).automatic_repair(true);

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use d_engine_api::{FailureKind, MembershipError, Operation};
+use d_engine_api::{FailureKind, MembershipError, NodeStatus, Operation};
 use d_engine_raft::Role;
 
 use crate::node_core::NodeCore;
@@ -14,14 +14,37 @@ const POLL: Duration = Duration::from_millis(20);
 
 type Obstacle = (FailureKind, String);
 
+/// Distinguishes a removal, after which this node must stay out, from an addition that the next leader has discarded.
+#[derive(Default)]
+struct Admission {
+    was_member: bool,
+    /// The term and last index of the latest leader when it first listed this node.
+    listed_at: Option<(u64, u64)>,
+}
+
+impl Admission {
+    /// Records that `leader` lists this node, which it does before the addition has committed. An earlier data directory is presumed to
+    /// have been a member.
+    fn note_listing(&mut self, leader: &NodeStatus, is_own_directory: bool) {
+        let last = self.listed_at.filter(|(term, _)| *term == leader.term).map_or(leader.last, |(_, last)| last);
+        self.listed_at = Some((leader.term, last));
+        self.was_member |= !is_own_directory || leader.commit >= last;
+    }
+
+    /// Records that `leader` does not list this node. A leader never discards its own entries.
+    fn note_absence(&mut self, leader: &NodeStatus) {
+        self.was_member |= self.listed_at.is_some_and(|(term, _)| term == leader.term);
+    }
+}
+
 pub(super) async fn ask(node: Weak<NodeCore>, mut others: Others) {
     let is_outside = || node.upgrade().is_some_and(|node| node.is_outside());
     let rounds = async {
-        let mut was_listed = false;
+        let mut admission = Admission::default();
         while let Some(node) = node.upgrade() {
             others.add(node.caller_addresses());
             let obstacle =
-                node.follow_seeds(&others.responses().await, &mut was_listed).await.err().filter(|_| node.is_outside());
+                node.follow_seeds(&others.responses().await, &mut admission).await.err().filter(|_| node.is_outside());
             let obstacle =
                 obstacle.map(|(kind, why)| (kind, format!("node {} cannot join a cluster: {why}", node.id())));
             let before = node.in_cluster(|cluster| std::mem::replace(&mut cluster.not_added, obstacle.clone()));
@@ -60,8 +83,7 @@ impl NodeCore {
         status.identity.cluster == 0 && status.role != Role::Failed && self.events.takes_calls()
     }
 
-    /// `was_listed` remembers that a leader has had this node's ID at its address.
-    async fn follow_seeds(self: &Arc<Self>, responses: &[Other], was_listed: &mut bool) -> Result<(), Obstacle> {
+    async fn follow_seeds(self: &Arc<Self>, responses: &[Other], admission: &mut Admission) -> Result<(), Obstacle> {
         let (id, config, incarnation) = (self.id(), &self.config, self.view.status().identity.incarnation);
         let other = |why| (FailureKind::Other, why);
         if !self.is_outside() {
@@ -96,7 +118,13 @@ impl NodeCore {
             None => finding.check_unused(config, id).map_err(|why| stop(why, false))?,
         }
         let is_listed = finding.member(id).is_some_and(|member| config.advertises(&member.address));
-        *was_listed |= is_listed && finding.source.status().is_leader();
+        let source = finding.source.status();
+        if source.is_leader() {
+            match finding.member(id).filter(|_| is_listed) {
+                Some(member) => admission.note_listing(source, member.incarnation == incarnation),
+                None => admission.note_absence(source),
+            }
+        }
         match finding.member(id) {
             Some(member) if member.incarnation == incarnation => Ok(()),
             Some(member) if !is_listed => Err(other(format!(
@@ -105,7 +133,7 @@ impl NodeCore {
                 member.address,
                 config.advertised()
             ))),
-            None if *was_listed || self.in_cluster(|cluster| cluster.is_replacing) => {
+            None if admission.was_member || self.in_cluster(|cluster| cluster.is_replacing) => {
                 Err(other("it was removed; to add it again, restart it with an empty data directory".to_owned()))
             }
             // Either the rejoin task or an operator replaces the member.
@@ -146,5 +174,33 @@ impl NodeCore {
             Some(_) => String::new(),
         };
         Err(format!("none of the seeds ({}) has responded as a member of one{advice}", config.cluster.seeds.join(", ")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn leader(term: u64, commit: u64, last: u64) -> NodeStatus {
+        NodeStatus { term, commit, last, ..NodeStatus::default() }
+    }
+
+    #[test]
+    fn a_listing_counts_once_the_same_leader_has_committed_it() {
+        let mut admission = Admission::default();
+        for (term, commit, last, expected) in [(2, 2, 3, false), (3, 4, 5, false), (3, 5, 9, true), (4, 5, 10, true)] {
+            admission.note_listing(&leader(term, commit, last), true);
+            assert_eq!(admission.was_member, expected, "term {term}, commit {commit}");
+        }
+    }
+
+    #[test]
+    fn an_absence_is_a_removal_under_the_same_leader_or_for_an_earlier_directory() {
+        for (is_own_directory, term, expected) in [(true, 3, false), (true, 2, true), (false, 3, true)] {
+            let mut admission = Admission::default();
+            admission.note_listing(&leader(2, 2, 3), is_own_directory);
+            admission.note_absence(&leader(term, 4, 4));
+            assert_eq!(admission.was_member, expected, "own directory: {is_own_directory}, term {term}");
+        }
     }
 }
