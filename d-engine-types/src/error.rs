@@ -6,6 +6,9 @@ use std::ops::RangeInclusive;
 /// The result of a storage call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
+/// Marks the [`Error::Shortage`] of a store that cannot be reached.
+const UNAVAILABLE: ErrorKind = ErrorKind::NotConnected;
+
 /// An error from a storage or state machine call.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -26,8 +29,8 @@ pub enum Error {
         doing: String,
     },
     /// The system ran out of file descriptors or memory before any of the batch was written. As with [`Error::NoSpace`], nothing
-    /// changed and the call may be retried.
-    #[error("{doing}: {source}; nothing was written")]
+    /// changed and the call may be retried. [`Error::unavailable`] also creates this variant.
+    #[error("{doing}: {source}{}", if .source.kind() == UNAVAILABLE { "" } else { "; nothing was written" })]
     Shortage {
         /// The operation that failed.
         doing: String,
@@ -89,7 +92,7 @@ pub enum Error {
 /// How an error affects the replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Severity {
-    /// Nothing changed; the same call may succeed later.
+    /// Repeating the call is safe, and may succeed later.
     Retryable,
     /// The call was invalid, or the data that it refers to is gone. The store is intact.
     Call,
@@ -114,6 +117,21 @@ impl Error {
             _ if is_shortage(&source) => Self::Shortage { doing, source },
             _ => Self::Io { doing, source },
         }
+    }
+
+    /// Creates the error of a store that cannot be reached at the moment, such as a database that is restarting. The node keeps
+    /// running: it fails the reads, and retries the writes until they succeed.
+    ///
+    /// Use it only if **repeating the call is safe**. A write may have taken effect, as after a lost connection, but must not do so
+    /// once a later write has succeeded, and no earlier successful write may have been lost. Otherwise use [`Error::backend`],
+    /// after which the store must be reopened.
+    pub fn unavailable(doing: impl Into<String>, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        Self::Shortage { doing: doing.into(), source: std::io::Error::new(UNAVAILABLE, source) }
+    }
+
+    /// Returns whether this error was created by [`Error::unavailable`].
+    pub fn is_unavailable(&self) -> bool {
+        matches!(self, Self::Shortage { source, .. } if source.kind() == UNAVAILABLE)
     }
 
     /// Creates an [`Error::Corrupt`] without an index range.
@@ -181,6 +199,14 @@ mod tests {
     fn a_full_disk_promises_nothing() {
         let error = Error::NoSpace { doing: "appending to f".into() };
         assert_eq!(error.to_string(), "no space left on the device while appending to f; nothing was written");
+    }
+
+    #[test]
+    fn an_unavailable_store_is_retried_and_may_have_written() {
+        let error = Error::unavailable("writing a batch", "connection closed");
+        assert!(error.is_unavailable() && error.severity() == Severity::Retryable);
+        assert_eq!(error.to_string(), "writing a batch: connection closed");
+        assert!(!Error::refused("reading", ErrorKind::OutOfMemory.into()).is_unavailable());
     }
 
     #[cfg(unix)]
