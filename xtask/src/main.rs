@@ -28,6 +28,7 @@ mod macos;
 mod msrv;
 mod package;
 mod process;
+mod rocksdb;
 mod semver;
 mod tests_log;
 mod toolchain;
@@ -301,11 +302,12 @@ fn target() -> Result<PathBuf, String> {
     Ok(program.ancestors().nth(2).unwrap_or(root()).to_path_buf())
 }
 
-/// A cargo command without the variables that `cargo run` has set for this program.
+/// A cargo command that links the prebuilt RocksDB, if any, and lacks the variables that `cargo run` has set for this program.
 ///
 /// The build script of ring depends on them. With them, ring and every crate above it would be compiled again after `cargo test`.
 fn cargo_command() -> Command {
     let mut command = Command::new(cargo_path());
+    command.envs(rocksdb::prebuilt().map(|directory| ("ROCKSDB_LIB_DIR", directory)));
     for (name, _) in std::env::vars_os() {
         if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
             command.env_remove(name);

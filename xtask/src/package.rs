@@ -132,7 +132,9 @@ impl Packages {
 /// Sets the environment that a build with RocksDB requires.
 fn link_rocksdb(cargo: &mut Command, built: &Path) {
     cargo.envs(libclang::environment());
-    if let Some(directory) = compiled_rocksdb(built) {
+    if crate::rocksdb::prebuilt().is_none()
+        && let Some(directory) = compiled_rocksdb(built)
+    {
         cargo.env("ROCKSDB_LIB_DIR", directory).env("ROCKSDB_STATIC", "1");
     }
 }

@@ -34,7 +34,8 @@ pub(super) fn build(arguments: &Arguments) -> Result<PathBuf, Failed> {
     let mut words = self::arguments();
     if arguments.rocksdb {
         words.insert(1, "--features=rocksdb".to_owned());
-        cargo.envs(libclang::environment());
+        // A static binary cannot load the prebuilt library.
+        cargo.envs(libclang::environment()).env("ROCKSDB_COMPILE", "1");
         words.push(format!("-Lnative={}", static_libstdcxx(&place)?.display()));
     }
     if let Some(triple) = &arguments.target {
