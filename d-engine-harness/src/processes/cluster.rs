@@ -24,6 +24,7 @@ pub struct LocalCluster {
     directory: PathBuf,
     nodes: BTreeMap<u64, Node>,
     lifetime: Lifetime,
+    uses_seeds: bool,
 }
 
 #[derive(Debug)]
@@ -55,7 +56,17 @@ impl LocalCluster {
     ) -> Result<Self, String> {
         fs::create_dir_all(directory).map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
         let node = |(id, listen): (u64, String)| (id, Node { advertise: listen.clone(), listen, process: None });
-        Ok(Self { directory: directory.into(), nodes: addresses.into_iter().map(node).collect(), lifetime })
+        Ok(Self {
+            directory: directory.into(),
+            nodes: addresses.into_iter().map(node).collect(),
+            lifetime,
+            uses_seeds: false,
+        })
+    }
+
+    /// Sets whether [`serve`](Self::serve) lists the nodes with `--seeds` instead of `--peers`, which is the default.
+    pub fn use_seeds(&mut self, uses_seeds: bool) {
+        self.uses_seeds = uses_seeds;
     }
 
     /// All nodes, running or not.
@@ -112,7 +123,8 @@ impl LocalCluster {
             // Nothing listens there, so that the node does not ask to be added by itself.
             command.args(["--join", "127.0.0.1:1"]);
         } else {
-            command.args(["--peers", &peers(self.nodes.iter().map(|(id, node)| (*id, &node.advertise)))]);
+            let flag = if self.uses_seeds { "--seeds" } else { "--peers" };
+            command.args([flag, &peers(self.nodes.iter().map(|(id, node)| (*id, &node.advertise)))]);
         }
         if self.lifetime == Lifetime::WithParent {
             command.arg("--exit-with-parent");
@@ -343,5 +355,8 @@ mod tests {
         let line = |id, join| format!("{:?}", cluster.serve(Path::new("d-engine"), id, join)).replace('"', "");
         assert!(line(1, false).ends_with("--listen a:1 --peers 1=a:1,2=proxy:2"), "{}", line(1, false));
         assert!(line(2, true).contains("--listen b:2 --advertise proxy:2 --join"), "{}", line(2, true));
+        cluster.use_seeds(true);
+        let command = format!("{:?}", cluster.serve(Path::new("d-engine"), 1, false)).replace('"', "");
+        assert!(command.ends_with("--listen a:1 --seeds 1=a:1,2=proxy:2"), "{command}");
     }
 }

@@ -106,7 +106,7 @@ struct Arguments {
     #[arg(long, conflicts_with_all = ["secure", "etcd", "degraded", "memory_mib", "program"])]
     app: bool,
     /// The storage engine of the nodes, as in `d-engine serve --engine`; it must keep its data when a node is killed.
-    /// --corruptions accepts several, and uses them in turn; --accidents runs every trial on each
+    /// --corruptions accepts several, and uses them in turn; --accidents runs every trial on each, unless --round is given
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     engine: Vec<String>,
     /// Corrupts, alters and empties the directory of one node at a time, and kills it during its repair. First checks that
@@ -314,6 +314,8 @@ async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Re
         // So must timers, events, sessions and the active version.
         nodes.need_snapshots();
     }
+    // Most deployments use seeds, but the older releases lack them.
+    nodes.processes.use_seeds(arguments.upgrade_from.is_none() && !report.seed.is_multiple_of(5));
     nodes.engine = arguments.engine.first().cloned();
     nodes.memory_mib = arguments.memory_mib;
     nodes.can_delay_fsyncs = arguments.degraded || arguments.damage;

@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn every_row_applies_to_a_trial_and_none_excuses_an_accident_that_leaves_the_data_intact() {
-        let trials = [plan::singles(), plan::pairs()].concat();
+        let trials = [plan::singles(None), plan::pairs(None)].concat();
         for limit in LIMITS {
             assert!(trials.iter().any(|trial| (limit.applies)(trial, false)), "{}", limit.name);
         }

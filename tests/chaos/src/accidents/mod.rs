@@ -51,6 +51,9 @@ pub(crate) struct Options {
     /// Runs one of N equal parts of the trials
     #[arg(long, value_name = "K/N", default_value = "1/1", value_parser = shard, requires = "accidents")]
     shard: (usize, usize),
+    /// Selects a quarter of the pairs, rotates the layouts, and uses the engines in turn; four consecutive rounds cover all pairs
+    #[arg(long, value_name = "N", requires = "accidents")]
+    round: Option<u16>,
     /// The values of `repair.automatic`; only `both` compares the outcomes
     #[arg(long, value_enum, default_value = "both", requires = "accidents")]
     repair: Repair,
@@ -74,7 +77,7 @@ pub(crate) struct Common<'a> {
     pub(crate) program: &'a Path,
     /// Whether `--program` was given.
     pub(crate) names_program: bool,
-    /// Each trial runs on each of them.
+    /// Each trial runs on each of them, or with `--round` on one.
     pub(crate) engines: &'a [String],
     pub(crate) parallel: NonZeroUsize,
     pub(crate) json: bool,
@@ -130,22 +133,25 @@ impl Options {
     }
 
     fn trials(&self, engines: &[String]) -> Result<Vec<Trial>, String> {
-        let mut trials = Vec::new();
+        let (mut trials, round) = (Vec::new(), self.round.map(usize::from));
         for name in &self.accidents {
             trials.extend(match name.as_str() {
-                "all" => [plan::singles(), plan::pairs()].concat(),
-                "singles" => plan::singles(),
-                "pairs" => plan::pairs(),
+                "all" => [plan::singles(round), plan::pairs(round)].concat(),
+                "singles" => plan::singles(round),
+                "pairs" => plan::pairs(round),
                 "sample" => plan::sample(),
                 name => vec![name.parse()?],
             });
+        }
+        if let Some(round) = round {
+            plan::rotate_engines(&mut trials, engines, round);
         }
         let mut seen = std::collections::BTreeSet::new();
         trials.retain(|trial| {
             let name = trial.to_string();
             self.matching.as_ref().is_none_or(|text| name.contains(text)) && seen.insert(name)
         });
-        if !engines.is_empty() {
+        if round.is_none() && !engines.is_empty() {
             let on = |engine: &String| {
                 trials.iter().map(|trial| Trial { engine: Some(engine.clone()), ..trial.clone() }).collect::<Vec<_>>()
             };

@@ -7,6 +7,9 @@ use std::str::FromStr;
 use super::catalog::{ACCIDENTS, Accident, Harm};
 use crate::network::Id;
 
+/// The number of consecutive rounds that cover all pairs.
+const ROUNDS: usize = 4;
+
 /// A quick selection: one trial for each mechanism that protects the identity of a node or makes its repair safe.
 const SAMPLE: &[&str] = &[
     "late-volume@all",
@@ -44,6 +47,11 @@ pub(super) enum Layout {
 }
 
 impl Layout {
+    /// Mostly seeds, which the manual and `deploy/` use. The period is coprime with the numbers of places, rounds and engines.
+    fn in_turn(turn: usize) -> Self {
+        [Self::Seeded, Self::Listed, Self::Seeded, Self::Grown, Self::Seeded][turn % 5]
+    }
+
     fn prefix(self) -> &'static str {
         match self {
             Self::Listed => "",
@@ -89,12 +97,22 @@ pub(super) fn sample() -> Vec<Trial> {
 }
 
 /// Every accident in every place.
-pub(super) fn singles() -> Vec<Trial> {
-    ACCIDENTS.iter().flat_map(|accident| Place::ALL.map(|place| vec![(accident, place)])).flat_map(layouts).collect()
+pub(super) fn singles(round: Option<usize>) -> Vec<Trial> {
+    let strikes = ACCIDENTS.iter().flat_map(|accident| Place::ALL.map(|place| (accident, place)));
+    let trials = |(turn, (accident, place)): (usize, (&'static Accident, Place))| {
+        // The layout matters most to a node that starts on an empty directory, or must find its ID.
+        let layouts = match accident.harm {
+            Harm::Hidden | Harm::Emptied | Harm::Reinstalled => vec![Layout::Listed, Layout::Grown, Layout::Seeded],
+            Harm::Damaged | Harm::Cloned => vec![Layout::Listed, Layout::Seeded],
+            _ => vec![Layout::in_turn(turn)],
+        };
+        layouts.into_iter().map(move |layout| Trial { strikes: vec![(accident, place)], layout, engine: None })
+    };
+    (round.unwrap_or(0)..).zip(strikes).flat_map(trials).collect()
 }
 
-/// Every pair on different nodes, and every pair of different accidents on one node.
-pub(super) fn pairs() -> Vec<Trial> {
+/// Every pair on different nodes, and every pair of different accidents on one node; or one round's share of them.
+pub(super) fn pairs(round: Option<usize>) -> Vec<Trial> {
     let mut pairs = Vec::new();
     for (position, first) in ACCIDENTS.iter().enumerate() {
         pairs.push(vec![(first, Place::Leader), (first, Place::Follower)]);
@@ -102,22 +120,16 @@ pub(super) fn pairs() -> Vec<Trial> {
             pairs.extend([Place::Follower, Place::Leader].map(|place| vec![(first, Place::Leader), (second, place)]));
         }
     }
-    pairs.into_iter().flat_map(layouts).collect()
+    let (round, stride) = round.map_or((0, 1), |round| (round, ROUNDS));
+    let share = (round..).zip(pairs.into_iter().skip(round % stride).step_by(stride));
+    share.map(|(turn, strikes)| Trial { strikes, layout: Layout::in_turn(turn), engine: None }).collect()
 }
 
-/// How the cluster was formed matters only to a node that starts on an empty directory. A pair then takes the harder layout, in
-/// which the founder knows no peers. Seeds also matter to a damaged or cloned node, which must find its ID.
-fn layouts(strikes: Vec<(&'static Accident, Place)>) -> Vec<Trial> {
-    let listed = Trial { strikes, layout: Layout::Listed, engine: None };
-    let [grown, seeded] = [Layout::Grown, Layout::Seeded].map(|layout| Trial { layout, ..listed.clone() });
-    let starts_empty = listed.any(|accident| matches!(accident.harm, Harm::Hidden | Harm::Emptied | Harm::Reinstalled));
-    match (starts_empty, listed.strikes.len()) {
-        (false, 1) if listed.any(|accident| matches!(accident.harm, Harm::Damaged | Harm::Cloned)) => {
-            vec![listed, seeded]
-        }
-        (false, _) => vec![listed],
-        (true, 1) => vec![listed, grown, seeded],
-        (true, _) => vec![grown],
+/// Gives the trials these engines in turn.
+pub(super) fn rotate_engines(trials: &mut [Trial], engines: &[String], round: usize) {
+    // A pair recurs after `ROUNDS` rounds, and must not meet the same one of four engines again.
+    for (trial, engine) in trials.iter_mut().zip(engines.iter().cycle().skip(round + round / ROUNDS)) {
+        trial.engine = Some(engine.clone());
     }
 }
 
@@ -177,12 +189,31 @@ mod tests {
 
     #[test]
     fn every_trial_has_its_own_name_and_is_repeated_by_it() {
-        let names: Vec<String> = [singles(), pairs()].concat().iter().map(Trial::to_string).collect();
+        let names: Vec<String> = [singles(None), pairs(None)].concat().iter().map(Trial::to_string).collect();
         assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), names.len());
         for name in names.iter().map(String::as_str).chain(SAMPLE.iter().copied()) {
             assert_eq!(name.parse::<Trial>().unwrap().to_string(), name);
         }
-        assert_eq!(pairs().len(), ACCIDENTS.len().pow(2));
+        assert_eq!(pairs(None).len(), ACCIDENTS.len().pow(2));
         assert!("full@nobody".parse::<Trial>().is_err());
+    }
+
+    #[test]
+    fn any_four_consecutive_rounds_cover_every_pair_once_and_mostly_use_seeds() {
+        let trials: Vec<Trial> = (7..11).flat_map(|round| pairs(Some(round))).collect();
+        let name = |trial: &Trial| Trial { layout: Layout::Listed, ..trial.clone() }.to_string();
+        assert_eq!([trials.len(), trials.iter().map(name).collect::<BTreeSet<_>>().len()], [pairs(None).len(); 2]);
+        assert!(trials.iter().filter(|trial| trial.layout == Layout::Seeded).count() * 2 > trials.len());
+    }
+
+    #[test]
+    fn every_pair_meets_every_layout_on_every_engine() {
+        let mut seen = BTreeSet::new();
+        for round in 0..80 {
+            let mut trials = pairs(Some(round));
+            rotate_engines(&mut trials, &["a", "b", "c", "d"].map(String::from), round);
+            seen.extend(trials.into_iter().map(|trial| (trial.to_string(), trial.engine)));
+        }
+        assert_eq!(seen.len(), pairs(None).len() * 3 * 4);
     }
 }

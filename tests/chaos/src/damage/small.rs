@@ -34,6 +34,7 @@ pub(super) struct Small {
 impl Small {
     pub(super) async fn start(program: &Path, engine: Option<&String>, directory: &Path) -> Result<Self, String> {
         let mut nodes = Nodes::new(3, program, directory, None).await?;
+        nodes.processes.use_seeds(true);
         nodes.engine = engine.cloned();
         nodes.upkeep.extend(SETTINGS.iter().map(|setting| (*setting).to_owned()));
         let mut cluster = Cluster::new(nodes, Network::new())?;
