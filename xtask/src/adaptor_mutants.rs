@@ -25,6 +25,8 @@ const ADAPTORS: [(&str, &str, Option<&str>); 5] = [
 const SURVIVORS: &str = "xtask/src/adaptor_mutants/survivors.txt";
 const CAUGHT: &str = "xtask/src/adaptor_mutants/caught.txt";
 const CAUGHT_PERCENT_MIN: usize = 95;
+/// The number of rounds that cover all recorded mutants.
+const ROUNDS: usize = 4;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -36,6 +38,9 @@ pub(crate) struct Arguments {
     /// Draws this many mutants per adaptor, or all with 0, instead of testing those in caught.txt
     #[arg(long)]
     sample: Option<usize>,
+    /// Tests only a quarter of the mutants in caught.txt; four consecutive rounds cover all
+    #[arg(long, value_name = "N", conflicts_with = "sample")]
+    round: Option<usize>,
     /// Selects the sample
     #[arg(long, default_value_t = 1, requires = "sample")]
     seed: u64,
@@ -74,6 +79,9 @@ fn measure(arguments: &Arguments) -> Result<()> {
         }
         if mutants.is_empty() {
             return Err(format!("there is no mutant of {name} to test; record some with --sample N --record").into());
+        }
+        if let Some(round) = arguments.round {
+            mutants = mutants.into_iter().skip(round % ROUNDS).step_by(ROUNDS).collect();
         }
         if arguments.record {
             mutants.retain(|mutant| !recorded.contains(&mutant.name) && reason_to_survive(&mutant.name).is_none());

@@ -6,13 +6,15 @@
 
 use std::time::Instant;
 
-use crate::Failed;
+use crate::{Failed, root, target};
 use run::Run;
 use step::{Lane, Step};
 use steps::STEPS;
 
 #[cfg(test)]
 mod coverage;
+mod results;
+mod round;
 mod run;
 mod step;
 mod steps;
@@ -31,6 +33,12 @@ pub(crate) struct Arguments {
     /// Leaves out these steps, unless another step depends on them
     #[arg(long, value_name = "STEP", value_delimiter = ',')]
     skip: Vec<String>,
+    /// Runs only what has no recorded result for this source tree; recorded failures still count
+    #[arg(long)]
+    resume: bool,
+    /// Selects the seeds and engines of the slow lanes, and a quarter of the accident pairs and adaptor mutants
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    round: u16,
     /// Lists the steps instead of running them; without a lane, lists all of them
     #[arg(long)]
     list: bool,
@@ -43,10 +51,10 @@ pub(crate) fn verify(arguments: &Arguments) -> Result<(), Failed> {
         steps.iter().for_each(|step| println!("{:<21}{:<10}{}", step.name, step.lane.name(), step.title));
         return Ok(());
     }
-    let mut run = Run::new()?;
+    let mut run = Run::new(root(), target()?, arguments.round, arguments.resume)?;
     for (number, step) in steps.iter().enumerate() {
         println!("[{}/{}] {}: {}", number + 1, steps.len(), step.name, step.title);
-        run.step(step);
+        run.step(step, steps.iter().any(|other| other.needs.contains(&step.name)));
     }
     run.summary(started.elapsed())
 }

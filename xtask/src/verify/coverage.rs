@@ -21,6 +21,8 @@ struct Package {
     is_default: bool,
     /// For each test program, the argument of `cargo test` that selects it.
     programs: Vec<String>,
+    /// The programs that plain `cargo test` leaves out.
+    opt_in: Vec<String>,
 }
 
 /// The `cargo test` command of a step.
@@ -44,7 +46,10 @@ impl Invocation {
         is_default && package.is_default || self.cargo.windows(2).any(|pair| pair == ["-p", &package.name])
     }
 
-    fn builds(&self, program: &str) -> bool {
+    fn builds(&self, package: &Package, program: &str) -> bool {
+        if package.opt_in.iter().any(|name| name == program) {
+            return self.cargo.contains(&program);
+        }
         let is_target = |word: &&&str| word.starts_with("--test") || ["--lib", "--bins", "--doc"].contains(word);
         let targets: Vec<&str> = self.cargo.iter().filter(is_target).copied().collect();
         targets.is_empty() || targets.contains(&program) || targets.contains(&"--tests") && program != "--doc"
@@ -62,14 +67,17 @@ fn packages() -> Vec<Package> {
     let output = cargo_command().args(arguments).current_dir(root()).output().unwrap();
     let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
     let package = |package: &Value| {
-        let mut programs = Vec::new();
+        let (mut programs, mut opt_in) = (Vec::new(), Vec::new());
         for target in package["targets"].as_array().unwrap() {
             let program = match target["kind"][0].as_str().unwrap() {
                 "test" => format!("--test={}", target["name"].as_str().unwrap()),
                 "bin" => "--bins".to_owned(),
                 _ => "--lib".to_owned(),
             };
-            programs.extend((target["test"] == true).then_some(program));
+            // An integration test with `test = false` runs only in a step that names it.
+            let is_integration_test = target["kind"][0] == "test";
+            opt_in.extend((is_integration_test && target["test"] == false).then(|| program.clone()));
+            programs.extend((is_integration_test || target["test"] == true).then_some(program));
             programs.extend((target["doctest"] == true).then(|| "--doc".to_owned()));
         }
         Package {
@@ -77,6 +85,7 @@ fn packages() -> Vec<Package> {
             directory: Path::new(package["manifest_path"].as_str().unwrap()).parent().unwrap().to_owned(),
             is_default: metadata["workspace_default_members"].as_array().unwrap().contains(&package["id"]),
             programs,
+            opt_in,
         }
     };
     let is_inside = |package: &Package| !OUTSIDE.iter().any(|(directory, _)| package.directory.ends_with(directory));
@@ -108,13 +117,26 @@ fn module(path: &Path, package: &Package) -> String {
 }
 
 #[test]
-fn every_test_program_runs_unfiltered_in_some_step() {
+fn every_test_program_runs_whole_in_some_steps() {
     for package in
         packages().iter().filter(|package| sources(&package.directory).iter().any(|(_, text)| text.contains("test")))
     {
         for program in &package.programs {
-            let runs = |step: Invocation| step.selects(package) && step.builds(program) && step.harness.is_empty();
-            assert!(Invocation::all().any(runs), "no step runs `cargo test -p {} {program}`", package.name);
+            let steps = || Invocation::all().filter(|step| step.selects(package) && step.builds(package, program));
+            let runs_elsewhere = |module: &str| {
+                let has_no_flags = |step: &Invocation| step.harness.iter().all(|word| !word.starts_with("--"));
+                steps().filter(has_no_flags).any(|step| step.admits(&format!("{module}::")))
+            };
+            // Only integration tests contain the modules of laws that a step skips.
+            let is_harmless = |word: &&str| {
+                word.strip_prefix("--skip=")
+                    .is_some_and(|module| !program.starts_with("--test=") || runs_elsewhere(module))
+            };
+            assert!(
+                steps().any(|step| step.harness.iter().all(is_harmless)),
+                "no step runs `cargo test -p {} {program}`",
+                package.name
+            );
         }
     }
 }
@@ -205,7 +227,10 @@ fn continuous_integration_installs_and_runs_every_lane() {
     let read = |path: &str| fs::read_to_string(root().join(path)).unwrap();
     let (install, guide) = (read(".ci/install"), read("CONTRIBUTING.md"));
     let runs = read(".ci/run") + &read(".github/workflows/ci.yml");
-    let runs = runs.lines().filter(|line| line.starts_with("cargo verify") || line.trim().starts_with("lane: ["));
+    for shard in STEPS.iter().filter(|step| step.lane == Lane::Accidents) {
+        assert!(runs.contains(&format!("--only {} ", shard.name)), "the workflow lacks the step {}", shard.name);
+    }
+    let runs = runs.lines().filter(|line| line.starts_with("cargo verify") || line.contains("lane: "));
     let runs: String = runs.collect();
     for lane in Lane::value_variants().iter().map(|lane| lane.name()) {
         assert!(install.contains(&format!("{lane})")), ".ci/install lacks the lane {lane}");

@@ -5,19 +5,28 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use super::results::{Outcome, Results};
+use super::round;
 use super::step::{HANG_GUARD, Step, Work};
 use crate::process::{self, duration};
 use crate::tests_log::TestsLog;
-use crate::{Failed, cargo_command, libclang, root, target};
+use crate::{Failed, cargo_command, libclang, root};
 
 /// Lines of a log that are printed when its step fails.
 const TAIL: usize = 30;
+/// Steps that the summary lists with their durations.
+const SLOWEST: usize = 5;
 
 /// The results of the steps so far.
+#[derive(Default)]
 pub(super) struct Run {
     /// Cargo's target directory.
     target: PathBuf,
     logs: PathBuf,
+    round: u16,
+    resumes: bool,
+    results: Option<Results>,
+    durations: Vec<(Duration, &'static str)>,
     passed: u64,
     failed: u64,
     /// Steps that did not run because a step that they depend on failed, and laws that are not known to hold.
@@ -27,22 +36,19 @@ pub(super) struct Run {
     notes: Vec<String>,
 }
 
-/// How many tests of a step passed and failed; a step without tests counts as one.
-struct Counts {
-    passed: u64,
-    failed: u64,
-}
-
 impl Run {
-    pub(super) fn new() -> Result<Self, Failed> {
-        let because = |what: &str, error: std::io::Error| Failed::Because(format!("{what}: {error}"));
-        let target = target().map_err(Failed::Because)?;
+    pub(super) fn new(checkout: &Path, target: PathBuf, round: u16, resumes: bool) -> Result<Self, String> {
         let logs = target.join("verify");
-        fs::create_dir_all(&logs).map_err(|error| because(&format!("could not create {}", logs.display()), error))?;
-        Ok(Self { target, logs, passed: 0, failed: 0, skipped: 0, undone: Vec::new(), notes: Vec::new() })
+        fs::create_dir_all(&logs).map_err(|error| format!("could not create {}: {error}", logs.display()))?;
+        let results = Results::of(checkout, &logs);
+        if resumes && results.is_none() {
+            return Err("--resume requires a git checkout without uncommitted changes; see git status".to_owned());
+        }
+        Ok(Self { target, logs, round, resumes, results, ..Self::default() })
     }
 
-    pub(super) fn step(&mut self, step: &'static Step) {
+    /// A step that others depend on runs again even if it has passed, because its output may have been replaced since.
+    pub(super) fn step(&mut self, step: &'static Step, is_prerequisite: bool) {
         if let Some(broken) = step.needs.iter().find(|needed| self.undone.contains(needed)) {
             self.skipped += 1;
             return self.give_up(step, format!("skipped {}: it depends on the step {broken}", step.name));
@@ -52,18 +58,33 @@ impl Run {
             let install = format!(".ci/install {}", step.lane.name());
             return self.give_up(step, format!("FAILED {}: it requires {}; run {install}", step.name, tool.name));
         }
-        let started = Instant::now();
-        let (counts, ended) = self.work(step);
-        let took = duration(started.elapsed());
-        self.passed += counts.passed;
-        self.failed += counts.failed;
-        match ended {
-            Ok(()) => println!("        ok, {took}"),
-            Err(report) => {
-                println!("{report}");
-                self.give_up(step, format!("FAILED {} after {took}; log: {}", step.name, self.log(step).display()));
+        let (mut took, mut has_run) = (Duration::ZERO, false);
+        for (position, template) in step.work.lines().iter().enumerate() {
+            let line = round::expand(template, position, self.round);
+            if line != *template {
+                println!("        {line}");
+            }
+            let command = format!("{}: {line}", step.name);
+            let recorded = self.recorded(&command).filter(|(outcome, _)| !is_prerequisite || outcome.failure.is_some());
+            let (outcome, source) = recorded.unwrap_or_else(|| {
+                has_run = true;
+                let suffix = if position == 0 { String::new() } else { format!("-{position}") };
+                let log = self.logs.join(format!("{}{suffix}.log", step.name));
+                (self.run_and_record(&step.work, &line, command, &log), format!("log: {}", log.display()))
+            });
+            took += outcome.took;
+            self.passed += outcome.passed;
+            self.failed += outcome.failed;
+            self.skipped += outcome.skipped;
+            if let Some(report) = outcome.failure {
+                println!("        {line} failed:\n{report}");
+                self.give_up(step, format!("FAILED {} after {}; {source}", step.name, duration(outcome.took)));
             }
         }
+        if !self.undone.contains(&step.name) {
+            println!("        ok{}, {}", if has_run { "" } else { " in an earlier run" }, duration(took));
+        }
+        self.durations.push((took, step.name));
     }
 
     fn give_up(&mut self, step: &'static Step, note: String) {
@@ -72,20 +93,31 @@ impl Run {
         self.notes.push(note);
     }
 
-    fn log(&self, step: &Step) -> PathBuf {
-        self.logs.join(format!("{}.log", step.name))
+    /// The outcome that a resumed run reuses, and where it comes from.
+    fn recorded(&self, command: &str) -> Option<(Outcome, String)> {
+        let results = self.results.as_ref().filter(|_| self.resumes)?;
+        Some((results.find(command)?, format!("recorded by an earlier run in {}", results.file.display())))
     }
 
-    /// Runs the step. An error is the text to print.
-    fn work(&mut self, step: &Step) -> (Counts, Result<(), String>) {
-        let log = self.log(step);
-        let mut command = match step.work {
-            Work::Cargo(line) => self.cargo(line),
-            Work::Xtask(line) => self.program(&format!("xtask {line}")),
-            Work::Programs(lines) => return self.programs(step, lines),
-            Work::Tests(line) => return self.tests(step, line),
+    fn run_and_record(&mut self, work: &Work, line: &str, command: String, log: &Path) -> Outcome {
+        let started = Instant::now();
+        let run = |command: &mut Command| process::run(command, log, HANG_GUARD, news);
+        let outcome = match work {
+            Work::Cargo(_) => counted_as_one(log, run(&mut self.cargo(line))),
+            Work::Xtask(_) => counted_as_one(log, run(&mut self.program(&format!("xtask {line}")))),
+            Work::Programs(_) => {
+                let directory = self.logs.join("run");
+                let emptied = crate::package::empty(&directory);
+                counted_as_one(log, emptied.and_then(|()| run(self.program(line).current_dir(&directory))))
+            }
+            Work::Tests(_) => self.tests(line, log),
         };
-        counted_as_one(&log, process::run(&mut command, &log, HANG_GUARD, news))
+        let outcome = Outcome { command, took: started.elapsed(), ..outcome };
+        if let Some(Err(why)) = self.results.as_ref().map(|results| results.record(&outcome)) {
+            self.notes.push(format!("stopped recording results for --resume: {why}"));
+            self.results = None;
+        }
+        outcome
     }
 
     fn cargo(&self, line: &str) -> Command {
@@ -108,41 +140,26 @@ impl Run {
         command
     }
 
-    /// Runs programs in an empty directory. The first one that fails ends the step.
-    fn programs(&self, step: &Step, lines: &[&str]) -> (Counts, Result<(), String>) {
-        let directory = self.logs.join("run");
-        if let Err(why) = crate::package::empty(&directory) {
-            return (Counts { passed: 0, failed: 1 }, Err(why));
-        }
-        let mut passed = 0;
-        for (number, line) in lines.iter().enumerate() {
-            let log = if number == 0 { self.log(step) } else { self.logs.join(format!("{}-{number}.log", step.name)) };
-            let ended = process::run(self.program(line).current_dir(&directory), &log, HANG_GUARD, news);
-            if let (_, Err(report)) = counted_as_one(&log, ended) {
-                return (Counts { passed, failed: 1 }, Err(format!("        {line} failed:\n{report}")));
-            }
-            passed += 1;
-        }
-        (Counts { passed, failed: 0 }, Ok(()))
-    }
-
-    fn tests(&mut self, step: &Step, line: &str) -> (Counts, Result<(), String>) {
-        let mut log = TestsLog::default();
+    fn tests(&self, line: &str, log: &Path) -> Outcome {
+        let mut tests = TestsLog::default();
         let mut cargo = self.cargo(&format!("test --no-fail-fast {line}"));
-        let mut ended = process::run(&mut cargo, &self.log(step), HANG_GUARD, |line| log.line(line));
-        self.skipped += log.unproven;
-        if ended.is_ok() && log.passed == 0 {
+        let mut ended = process::run(&mut cargo, log, HANG_GUARD, |line| tests.line(line));
+        if ended.is_ok() && tests.passed == 0 {
             ended = Err("no test matched the step's filter".to_owned());
         }
-        let Err(why) = ended else { return (Counts { passed: log.passed, failed: 0 }, Ok(())) };
-        let report =
-            if log.failures.is_empty() { tail(&self.log(step), &why) } else { indented(log.failures.concat()) };
+        let outcome = Outcome { passed: tests.passed, skipped: tests.unproven, ..Outcome::default() };
+        let Err(why) = ended else { return outcome };
+        let report = if tests.failures.is_empty() { tail(log, &why) } else { indented(tests.failures.concat()) };
         // A test program that was killed reports no failed test.
-        (Counts { passed: log.passed, failed: log.failed.max(1) }, Err(report))
+        Outcome { failed: tests.failed.max(1), failure: Some(report), ..outcome }
     }
 
-    pub(super) fn summary(&self, took: Duration) -> Result<(), Failed> {
-        println!();
+    pub(super) fn summary(mut self, took: Duration) -> Result<(), Failed> {
+        self.durations.sort();
+        println!("\nslowest steps:");
+        for (took, name) in self.durations.iter().rev().take(SLOWEST) {
+            println!("{:>14}  {name}", duration(*took));
+        }
         for note in &self.notes {
             println!("{note}");
         }
@@ -158,10 +175,10 @@ fn news(line: &str) -> Option<String> {
     is_result.then(|| line.to_owned())
 }
 
-fn counted_as_one(log: &Path, ended: Result<(), String>) -> (Counts, Result<(), String>) {
+fn counted_as_one(log: &Path, ended: Result<(), String>) -> Outcome {
     match ended {
-        Ok(()) => (Counts { passed: 1, failed: 0 }, Ok(())),
-        Err(why) => (Counts { passed: 0, failed: 1 }, Err(tail(log, &why))),
+        Ok(()) => Outcome { passed: 1, ..Outcome::default() },
+        Err(why) => Outcome { failed: 1, failure: Some(tail(log, &why)), ..Outcome::default() },
     }
 }
 
@@ -179,36 +196,106 @@ fn indented(lines: Vec<String>) -> String {
 }
 
 #[cfg(test)]
+#[cfg(unix)]
 mod tests {
     use super::super::step::{Lane, Tool};
     use super::*;
 
-    #[cfg(unix)]
+    /// A committed checkout, and a target directory with the programs `shell` and `try`. `try NAME` fails if the file NAME exists.
+    struct Place(PathBuf);
+
+    impl Place {
+        fn new(name: &str) -> Self {
+            let place = Self(std::env::temp_dir().join(format!("d-engine-xtask-{}-{name}", std::process::id())));
+            crate::package::empty(&place.0).unwrap();
+            place.shell(
+                r#"mkdir debug && ln -s /bin/sh debug/shell && git init checkout &&
+                printf '#!/bin/sh\ncd ../..; printf $1 >>tried; test ! -e $1' >debug/try && chmod +x debug/try"#,
+            );
+            place.commit();
+            place
+        }
+
+        fn shell(&self, script: &str) {
+            assert!(process::succeeds(Command::new("sh").args(["-c", script]).current_dir(&self.0)), "{script}");
+        }
+
+        fn commit(&self) {
+            self.shell("cd checkout && git add . && git -c user.name=a -c user.email=a commit --no-gpg-sign --allow-empty -m a");
+        }
+
+        fn start(&self, round: u16, resumes: bool) -> Result<Run, String> {
+            Run::new(&self.0.join("checkout"), self.0.clone(), round, resumes)
+        }
+
+        /// Runs the prerequisite `try P` and then `lines`. Returns the names that were tried, and the passes and failures.
+        fn verify(&self, round: u16, resumes: bool, lines: &'static [&'static str]) -> (String, u64, u64) {
+            fs::write(self.0.join("tried"), "").unwrap();
+            let mut run = self.start(round, resumes).unwrap();
+            run.step(step("build", &[], None, &["try P"]), true);
+            run.step(step("check", &["build"], None, lines), false);
+            let (passed, failed) = (run.passed, run.failed);
+            assert_eq!(run.summary(Duration::ZERO).is_ok(), failed == 0);
+            (fs::read_to_string(self.0.join("tried")).unwrap(), passed, failed)
+        }
+    }
+
+    impl Drop for Place {
+        fn drop(&mut self) {
+            let _ = fs::remove_dir_all(&self.0);
+        }
+    }
+
+    fn step(name: &'static str, needs: &'static [&str], tool: Option<Tool>, lines: &'static [&str]) -> &'static Step {
+        Box::leak(Box::new(Step { name, lane: Lane::Soak, title: "", needs, tool, work: Work::Programs(lines) }))
+    }
+
     #[test]
     fn a_program_that_fails_is_counted_and_reported_and_what_needs_it_is_skipped() {
-        let target = std::env::temp_dir().join(format!("d-engine-xtask-{}-programs", std::process::id()));
-        // Left by a process of the same number that was killed.
-        let _ = fs::remove_dir_all(&target);
-        fs::create_dir_all(target.join("debug")).unwrap();
-        fs::create_dir_all(target.join("verify")).unwrap();
-        std::os::unix::fs::symlink("/bin/sh", target.join("debug/shell")).unwrap();
-        let step = |name, needs, tool, work| -> &'static Step {
-            Box::leak(Box::new(Step { name, lane: Lane::Soak, title: "", needs, tool, work }))
-        };
-        const GOOD: &str = "shell -c pwd";
-        let first = step("first", &[], None, Work::Programs(&[GOOD, "shell -c it-is-broken", GOOD]));
-        let second = step("second", &["first"], None, Work::Programs(&[GOOD]));
-        let third = step("third", &[], None, Work::Programs(&[GOOD]));
-        let fourth = step("fourth", &[], Some(Tool { name: "a tool", is_present: || false }), Work::Programs(&[GOOD]));
+        let place = Place::new("programs");
+        let first = step("first", &[], None, &["try a", "shell -c it-is-broken", "try b"]);
+        let second = step("second", &["first"], None, &["try a"]);
+        let third = step("third", &[], None, &["try a"]);
+        let fourth = step("fourth", &[], Some(Tool { name: "a tool", is_present: || false }), &["try a"]);
 
-        let mut run = Run { target: target.clone(), logs: target.join("verify"), ..Run::new().ok().unwrap() };
-        let (counts, ended) = run.work(first);
-        assert_eq!((counts.passed, counts.failed), (1, 1));
-        assert!(ended.unwrap_err().contains("not found"));
-        [first, second, third, fourth].into_iter().for_each(|step| run.step(step));
-        assert_eq!((run.passed, run.failed, run.skipped), (2, 2, 1));
+        let mut run = place.start(0, true).unwrap();
+        [first, second, third, fourth].into_iter().for_each(|step| run.step(step, false));
+        assert!(run.recorded("first: shell -c it-is-broken").unwrap().0.failure.unwrap().contains("not found"));
+        assert_eq!((run.passed, run.failed, run.skipped), (3, 2, 1));
+        assert!(run.notes[0].ends_with("first-1.log"));
         assert_eq!(run.notes[2], "FAILED fourth: it requires a tool; run .ci/install soak");
         assert!(run.summary(Duration::ZERO).is_err());
-        fs::remove_dir_all(&target).unwrap();
+    }
+
+    #[test]
+    fn a_resumed_run_repeats_only_prerequisites() {
+        let place = Place::new("resumed");
+        assert_eq!(place.verify(0, false, &["try a"]), ("Pa".into(), 2, 0));
+        place.shell(r#"printf '\n{"cut short' | tee -a verify/results-*"#);
+        assert_eq!(place.verify(0, true, &["try a", "try {round}"]), ("P0".into(), 3, 0));
+        assert_eq!(place.verify(0, true, &["try a", "try {round}"]), ("P".into(), 3, 0));
+        assert_eq!(place.verify(1, true, &["try a", "try {round}"]), ("P1".into(), 3, 0));
+    }
+
+    #[test]
+    fn a_failure_stays_on_record_until_the_tree_changes() {
+        let place = Place::new("failure");
+        place.shell("touch a");
+        assert_eq!(place.verify(0, false, &["try a"]), ("Pa".into(), 1, 1));
+        place.shell("rm a");
+        assert_eq!(place.verify(0, false, &["try a"]), ("Pa".into(), 2, 0));
+        assert_eq!(place.verify(0, true, &["try a", "try b"]), ("Pb".into(), 2, 1));
+        place.shell("touch checkout/fix");
+        place.commit();
+        assert_eq!(place.verify(0, true, &["try a", "try b"]), ("Pab".into(), 3, 0));
+    }
+
+    #[test]
+    fn nothing_is_recorded_or_resumed_on_an_edited_tree() {
+        let place = Place::new("edited");
+        place.verify(0, false, &["try a", "shell -c :>../../checkout/edit", "try b"]);
+        assert!(place.start(0, true).is_err());
+        place.shell("rm checkout/edit");
+        assert_eq!(place.verify(0, true, &["try a", "try b"]), ("Pb".into(), 3, 0));
     }
 }

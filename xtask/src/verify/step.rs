@@ -28,7 +28,9 @@ pub(super) enum Lane {
     Rocksdb,
     /// Continuous backup, also against an S3 server on loopback; requires SeaweedFS
     Backup,
-    /// Long simulations, chaos, accidents, bad traffic, fuzzing and upgrades; requires a C++ compiler, libclang and the git history
+    /// Every operating accident and a quarter of the pairs, on each disk backend in turn; requires the tools of `rocksdb`
+    Accidents,
+    /// Long simulations, chaos, bad traffic, fuzzing and upgrades; requires a C++ compiler, libclang and the git history
     Soak,
     /// The storage laws with all their cases, and on mutated adaptors; requires cargo-mutants, strace and root
     Laws,
@@ -54,16 +56,25 @@ impl Lane {
     }
 }
 
-/// Command lines are split at whitespace.
+/// Command lines are expanded by [`super::round::expand`], and split at whitespace.
 pub(super) enum Work {
     /// A cargo command; counts as one check.
     Cargo(&'static str),
     /// A command of this program; counts as one check.
     Xtask(&'static str),
-    /// Programs from a build step, one after the other; each counts as one check.
+    /// Programs from a build step, one after the other; each runs in an empty directory, and counts as one check.
     Programs(&'static [&'static str]),
     /// `cargo test` with these arguments; each test counts.
     Tests(&'static str),
+}
+
+impl Work {
+    pub(super) fn lines(&self) -> &[&'static str] {
+        match self {
+            Self::Cargo(line) | Self::Xtask(line) | Self::Tests(line) => std::slice::from_ref(line),
+            Self::Programs(lines) => lines,
+        }
+    }
 }
 
 /// Something that not every machine has.

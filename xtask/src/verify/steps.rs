@@ -5,7 +5,7 @@
 use std::process::Command;
 
 use super::step::Lane::{
-    Backup, Clients, Everyday, Laws, Macos, Manual, Msrv, Packages, Rocksdb, Soak, Timed, Windows,
+    Accidents, Backup, Clients, Everyday, Laws, Macos, Manual, Msrv, Packages, Rocksdb, Soak, Timed, Windows,
 };
 use super::step::Work::{Cargo, Programs, Tests, Xtask};
 use super::step::{Lane, Step, Tool, Work};
@@ -55,6 +55,22 @@ macro_rules! released_backup {
 macro_rules! timed {
     () => {
         " -- --ignored --test-threads=1 performance"
+    };
+}
+
+/// One of six shards of a round's accidents.
+macro_rules! accidents {
+    ($shard:literal) => {
+        on_rocksdb(
+            Accidents,
+            concat!("accidents-", $shard),
+            concat!("every operating accident and a quarter of the pairs, part ", $shard, " of 6"),
+            Programs(&[concat!(
+                "chaos --json --accidents=all --round={round} --engine={engines} --shard=",
+                $shard,
+                "/6"
+            )]),
+        )
     };
 }
 
@@ -228,7 +244,7 @@ pub(super) const STEPS: &[Step] = &[
         Soak,
         "simulation-long",
         "simulated clusters under faults, 9,000 more seeds",
-        Programs(&["examples/simulate --first 2000 --seeds 9000"]),
+        Programs(&["examples/simulate --first {2000+9000r} --seeds 9000"]),
     ),
     step(
         Soak,
@@ -240,46 +256,6 @@ pub(super) const STEPS: &[Step] = &[
     ),
     built(
         Soak,
-        "chaos-long",
-        "60 faults and 200,000 checked operations; TLS, the etcd API, an application, degraded nodes, a memory limit, sabotage",
-        Programs(&[
-            "chaos --json --seed 1 --operations 200000 --faults 60",
-            "chaos --json --secure --seed=2 --faults=1 --only=kill,killall,replace",
-            "chaos --json --etcd --seed=1 --faults=1 --only=kill,killall,isolate,replace,killsuccessor",
-            "chaos --json --app --seed=1 --faults=1 --only=kill,killall,isolate,replace",
-            "chaos --json --degraded --seed=1 --faults=1",
-            "chaos --json --memory-mib=256 --seed=1 --faults=1",
-            "chaos --json --seed 1 --sabotage",
-            "chaos --json --app --seed=1 --sabotage",
-            "chaos --json --degraded --seed=1 --sabotage --progress-within=3",
-        ]),
-    ),
-    built(
-        Soak,
-        "chaos-damage",
-        "damage under load, kills during repairs, damage to a majority, and 60 random corruptions",
-        Programs(&[
-            "chaos --json --damage --seed=1 --faults=1",
-            "chaos --json --seed=100 --corruptions=60 --engine=file,redb",
-        ]),
-    ),
-    // In shards, because the hang guard applies to each program.
-    built(
-        Soak,
-        "accidents-all",
-        "every operating accident and every pair, and the sample on redb and sled",
-        Programs(&[
-            "chaos --json --accidents=all --shard=1/6",
-            "chaos --json --accidents=all --shard=2/6",
-            "chaos --json --accidents=all --shard=3/6",
-            "chaos --json --accidents=all --shard=4/6",
-            "chaos --json --accidents=all --shard=5/6",
-            "chaos --json --accidents=all --shard=6/6",
-            "chaos --json --accidents=sample --engine=redb,sled",
-        ]),
-    ),
-    built(
-        Soak,
         "bad-traffic",
         "garbage, floods and slow requests hardly affect a well-behaved client",
         Programs(&["bad-traffic --json --seconds 3"]),
@@ -287,8 +263,8 @@ pub(super) const STEPS: &[Step] = &[
     built(Soak, "upgrade", "rolling upgrade under load from each released version", Xtask("upgrade --json"))
         .with(HISTORY),
     step(Soak, "semver", "cargo-semver-checks finds no break of the last release's API", Xtask("semver")).with(SEMVER),
-    // A fixed seed tries the same inputs in every run. `cargo xtask fuzz` tries new ones.
-    step(Soak, "fuzz", "libFuzzer runs every fuzz target for 8 seconds", Xtask("fuzz --seconds 8 --seed 1")).with(CXX),
+    step(Soak, "fuzz", "libFuzzer runs every fuzz target for 8 seconds", Xtask("fuzz --seconds 8 --seed {1+1r}"))
+        .with(CXX),
     step(Packages, "deny", "the dependencies follow the licence, ban and source rules in deny.toml", Xtask("deny"))
         .with(CARGO_DENY),
     step(
@@ -328,14 +304,16 @@ pub(super) const STEPS: &[Step] = &[
     step(
         Soak,
         "redb-machine",
-        "all laws on redb, including those of state machines",
-        Tests("--locked -p unify-features -p d-engine-redb"),
+        "the laws of a log in redb",
+        Tests("--locked -p unify-features -p d-engine-redb --test=it -- laws_of_a_log_in_redb"),
     ),
     step(
         Soak,
         "seed-schedules",
         "1,000 schedules of starts, kills and partitions with cluster.seeds never form a second cluster",
-        Tests("--locked --config=env.SEED_SCHEDULES='0..1000' -p unify-features -p d-engine --test=it seed_schedules"),
+        Tests(
+            "--locked --config=env.SEED_SCHEDULES='{0+1000r}..{1000+1000r}' -p unify-features -p d-engine --test=it seed_schedules",
+        ),
     ),
     step(
         Soak,
@@ -352,8 +330,13 @@ pub(super) const STEPS: &[Step] = &[
             "-p d-engine-file -p d-engine-mem -p d-engine-redb -p d-engine-sled --tests -- _laws::"
         )),
     ),
-    step(Laws, "adaptor-mutants", "the laws catch the recorded mutants of five adaptors", Xtask("adaptor-mutants"))
-        .with(CARGO_MUTANTS),
+    step(
+        Laws,
+        "adaptor-mutants",
+        "the laws catch a quarter of the recorded mutants of five adaptors",
+        Xtask("adaptor-mutants --round={round}"),
+    )
+    .with(CARGO_MUTANTS),
     step(Macos, "macos", "all targets type-check for aarch64-apple-darwin without warnings", Xtask("macos"))
         .with(MACOS),
     step(Windows, "windows", "the README's programs, the laws and a cluster under Wine", Xtask("windows")).with(WINE),
@@ -412,7 +395,7 @@ pub(super) const STEPS: &[Step] = &[
         Backup,
         "backup-chaos",
         "20 points of a backup under faults equal the history; the loss after all nodes are destroyed",
-        Xtask("chaos --json --backup --seed=1 --faults=1"),
+        Xtask("chaos --json --backup --seed={1+1r} --faults=1"),
     ),
     step(
         Backup,
@@ -440,7 +423,7 @@ pub(super) const STEPS: &[Step] = &[
         Rocksdb,
         "rocksdb-build",
         "RocksDB and everything that uses it builds",
-        Cargo(concat!("build", rocksdb!(), "--bins --examples")),
+        Cargo(concat!("build", rocksdb!(), "-p d-engine-chaos --lib --bins --examples")),
     )
     .with(LIBCLANG),
     on_rocksdb(
@@ -473,24 +456,50 @@ pub(super) const STEPS: &[Step] = &[
         "the examples run on RocksDB",
         Programs(&["rocksdb-cluster", "mixed-cluster", "three-nodes-standalone --check --engine rocksdb"]),
     ),
-    Step {
-        needs: &["build", "rocksdb-build"],
-        ..step(
-            Rocksdb,
-            "rocksdb-corruptions",
-            "a cluster on RocksDB repairs 16 random corruptions of one node",
-            Programs(&["chaos --json --seed=1 --corruptions=16 --engine=rocksdb"]),
-        )
-    },
-    Step {
-        needs: &["build", "rocksdb-build"],
-        ..step(
-            Soak,
-            "rocksdb-accidents",
-            "the sample of operating accidents on RocksDB",
-            Programs(&["chaos --json --accidents=sample --engine=rocksdb"]),
-        )
-    },
+    on_rocksdb(
+        Rocksdb,
+        "rocksdb-corruptions",
+        "a cluster on RocksDB repairs 16 random corruptions of one node",
+        Programs(&["chaos --json --seed=1 --corruptions=16 --engine=rocksdb"]),
+    ),
+    on_rocksdb(
+        Soak,
+        "chaos-long",
+        "60 faults and 200,000 checked operations; TLS, the etcd API, an application, degraded nodes, a memory limit, sabotage",
+        Programs(&[
+            "chaos --json --seed={1+1r} --engine={engine} --operations=200000 --faults=60",
+            "chaos --json --secure --seed={2+1r} --engine={engine} --faults=1 --only=kill,killall,replace",
+            "chaos --json --etcd --seed={1+1r} --engine={engine} --faults=1 --only=kill,killall,isolate,replace,killsuccessor",
+            "chaos --json --app --seed={1+1r} --engine={engine} --faults=1 --only=kill,killall,isolate,replace",
+            "chaos --json --degraded --seed={1+1r} --engine={engine} --faults=1",
+            "chaos --json --memory-mib=256 --seed={1+1r} --faults=1",
+            "chaos --json --seed 1 --sabotage",
+            "chaos --json --app --seed=1 --sabotage",
+            "chaos --json --degraded --seed=1 --sabotage --progress-within=3",
+        ]),
+    ),
+    on_rocksdb(
+        Soak,
+        "chaos-damage",
+        "damage under load, kills during repairs, damage to a majority, and 60 random corruptions",
+        Programs(&[
+            // Altering a value without breaking its checksum works only on the file engine.
+            "chaos --json --damage --seed={1+1r} --faults=1",
+            "chaos --json --seed={100+60r} --corruptions=60 --engine={engines}",
+        ]),
+    ),
+    on_rocksdb(
+        Soak,
+        "accidents-engines",
+        "the sample of operating accidents on RocksDB, redb and sled",
+        Programs(&["chaos --json --accidents=sample --engine=rocksdb,redb,sled"]),
+    ),
+    accidents!(1),
+    accidents!(2),
+    accidents!(3),
+    accidents!(4),
+    accidents!(5),
+    accidents!(6),
     on_rocksdb(Packages, "rocksdb-package", "the packages build with RocksDB", Xtask("package --rocksdb")),
     on_rocksdb(
         Soak,
@@ -504,6 +513,14 @@ pub(super) const STEPS: &[Step] = &[
         "tests that assert a speed on RocksDB",
         Tests(concat!("--locked -p unify-features -p d-engine-rocksdb --tests", timed!())),
     ),
+    // Last, because it replaces the build that links the prebuilt library.
+    step(
+        Packages,
+        "rocksdb-source",
+        "tests and laws of the RocksDB backend, with RocksDB compiled from source",
+        Tests("--locked --config=env.ROCKSDB_COMPILE='1' -p unify-features -p d-engine-rocksdb"),
+    )
+    .with(LIBCLANG),
 ];
 
 const RUSTFMT: Tool = Tool { name: "rustfmt", is_present: || succeeds(cargo_command().args(["fmt", "--version"])) };
