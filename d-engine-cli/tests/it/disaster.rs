@@ -39,7 +39,7 @@ fn local_state(server: &Server) -> String {
 
 /// An archive of a small cluster of one with these keys.
 fn small_archive(dir: &Path, keys: u32) -> PathBuf {
-    let server = Server::alone(&dir.join("source"));
+    let server = Server::temporary();
     // As many as one transaction takes.
     for first in (0..keys).step_by(100) {
         let some = first..keys.min(first + 100);

@@ -60,9 +60,13 @@ fn a_node_serves_and_ends_in_order_whatever_becomes_of_its_output() {
         ("a full pipe", full.try_clone().unwrap().into(), full.into()),
     ];
     cases.extend(full_disk().zip(full_disk()).map(|(output, error)| ("a full disk", output, error)));
-    for (what, output, error) in cases {
-        assert_eq!(exit_code_of_node(output, error, &["--log=d_engine=trace"]), Some(0), "{what}");
-    }
+    std::thread::scope(|scope| {
+        for (what, output, error) in cases {
+            scope.spawn(move || {
+                assert_eq!(exit_code_of_node(output, error, &["--log=d_engine=trace"]), Some(0), "{what}");
+            });
+        }
+    });
     drop(reader);
 }
 

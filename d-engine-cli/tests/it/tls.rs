@@ -136,18 +136,29 @@ fn the_commands_that_certs_dev_prints_work_as_printed() {
     let status = json(&common::Ran::from(command.output().unwrap()).ok());
     assert!(status["nodes"][0]["certificate_expires_at"].as_u64().is_some(), "{status}");
 
-    for command in [&["get", "k"][..], &["member", "list"], &["leader", "transfer", "1"], &["snapshot", "save", "-"]] {
-        let plain = run(&[command, &["--endpoints", &address]].concat()).failed(1, "requires TLS");
-        assert!(!plain.err.contains("retry") && plain.err.contains("--tls-ca FILE"), "{plain:?}");
-    }
-    let one_down =
-        run(&["get", "k", "--endpoints", &format!("{address},{}", free_address())]).failed(1, "requires TLS");
-    assert!(one_down.err.contains("retry") && !one_down.err.contains("--tls-ca FILE"), "{one_down:?}");
-    let wrong_ca = set.join("clients-ca.pem").display().to_string();
-    let untrusted = run(&["status", "--endpoints", &address, "--tls-ca", &wrong_ca]).failed(1, "try: d-engine doctor");
-    assert!(!untrusted.err.contains("retry"), "{untrusted:?}");
-    let ca = set.join("nodes-ca.pem").display().to_string();
-    run(&["get", "k", "--endpoints", &address, "--tls-ca", &ca]).failed(1, "requires a client certificate");
+    // Each command retries until its timeout, so they run concurrently.
+    std::thread::scope(|scope| {
+        let address = address.as_str();
+        for command in
+            [&["get", "k"][..], &["member", "list"], &["leader", "transfer", "1"], &["snapshot", "save", "-"]]
+        {
+            scope.spawn(move || {
+                let plain = run(&[command, &["--endpoints", address]].concat()).failed(1, "requires TLS");
+                assert!(!plain.err.contains("retry") && plain.err.contains("--tls-ca FILE"), "{plain:?}");
+            });
+        }
+        scope.spawn(move || {
+            let one_down =
+                run(&["get", "k", "--endpoints", &format!("{address},{}", free_address())]).failed(1, "requires TLS");
+            assert!(one_down.err.contains("retry") && !one_down.err.contains("--tls-ca FILE"), "{one_down:?}");
+        });
+        let wrong_ca = set.join("clients-ca.pem").display().to_string();
+        let untrusted =
+            run(&["status", "--endpoints", address, "--tls-ca", &wrong_ca]).failed(1, "try: d-engine doctor");
+        assert!(!untrusted.err.contains("retry"), "{untrusted:?}");
+        let ca = set.join("nodes-ca.pem").display().to_string();
+        run(&["get", "k", "--endpoints", address, "--tls-ca", &ca]).failed(1, "requires a client certificate");
+    });
     run(&["get", "k", "--endpoints", "https://localhost:1"]).failed(2, "uses TLS; specify the CA");
     let again = run(&["certs", "dev", set.to_str().unwrap()]).ok();
     assert!(again.contains("nothing was changed"), "{again}");

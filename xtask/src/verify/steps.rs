@@ -58,6 +58,13 @@ macro_rules! timed {
     };
 }
 
+/// Arguments of cargo that select the programs with `test = false`, which even `--tests` and `--all-targets` leave out.
+macro_rules! slow_tests {
+    () => {
+        " --test=broken_stores --test=in_one_call --test=laws --test=power_cuts "
+    };
+}
+
 /// One of six shards of a round's accidents.
 macro_rules! accidents {
     ($shard:literal) => {
@@ -89,6 +96,12 @@ pub(super) const STEPS: &[Step] = &[
     ),
     step(
         Everyday,
+        "slow-tests",
+        "the laws catch broken stores; the laws on sled; power cuts of whole nodes",
+        Tests(concat!("--locked -p unify-features -p d-engine -p d-engine-sled -p d-engine-test-suite", slow_tests!())),
+    ),
+    step(
+        Everyday,
         "redb",
         "tests and storage laws of the redb backend",
         Tests("--locked -p unify-features -p d-engine-redb -- --skip=state_machine_laws --skip=laws_of_a_log_in_redb"),
@@ -111,6 +124,13 @@ pub(super) const STEPS: &[Step] = &[
         "lints",
         "clippy finds nothing",
         Cargo(concat!("clippy --locked", without_rocksdb!(), "--all-targets --keep-going -- -D warnings")),
+    )
+    .with(CLIPPY),
+    step(
+        Everyday,
+        "slow-test-lints",
+        "the same in the programs of slow-tests",
+        Cargo(concat!("clippy --locked", without_rocksdb!(), slow_tests!(), "-- -D warnings")),
     )
     .with(CLIPPY),
     step(Everyday, "features", "clippy finds nothing with other feature combinations", Xtask("features")).with(CLIPPY),
@@ -327,7 +347,7 @@ pub(super) const STEPS: &[Step] = &[
         "the laws on mem, file, redb and sled with all their cases instead of a sample",
         Tests(concat!(
             all_cases!(),
-            "-p d-engine-file -p d-engine-mem -p d-engine-redb -p d-engine-sled --tests -- _laws::"
+            "-p d-engine-file -p d-engine-mem -p d-engine-redb -p d-engine-sled --test=it --test=laws -- _laws::"
         )),
     ),
     step(
@@ -342,6 +362,12 @@ pub(super) const STEPS: &[Step] = &[
     step(Windows, "windows", "the README's programs, the laws and a cluster under Wine", Xtask("windows")).with(WINE),
     step(Msrv, "msrv", "the product type-checks with its minimum Rust version", Xtask("msrv")).with(OLD_RUST),
     step(Timed, "timed", "tests that assert a speed", Tests(concat!("--locked --tests", timed!()))),
+    step(
+        Timed,
+        "timed-sled",
+        "the same on sled",
+        Tests(concat!("--locked -p unify-features -p d-engine-sled --test=laws", timed!())),
+    ),
     step(
         Timed,
         "timed-redb",

@@ -195,9 +195,10 @@ impl Server {
     pub fn start_as(mut command: Command, data: &Path, address: &str, more: &[&str]) -> Self {
         command.args(["serve", "--log=error", "--exit-with-parent", "--listen", address, "--data"]);
         command.arg(data).args(more);
-        let server = Self { program: Program::start(command), address: address.to_owned(), directory: None };
-        server.wait_for_line("listens on");
-        server
+        let program = Program::start(command);
+        let line = program.wait_for_line("listens on");
+        let bound = line.split_once("listens on ").unwrap().1.split(',').next().unwrap();
+        Self { program, address: if address.ends_with(":0") { bound } else { address }.to_owned(), directory: None }
     }
 
     /// A cluster of one on a free port.
@@ -205,10 +206,10 @@ impl Server {
         Self::leading(data, 1, &free_address())
     }
 
-    /// The same in a temporary directory.
+    /// The same in a temporary directory. On port 0, it does not wait for members of an earlier cluster.
     pub fn temporary() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let server = Self::alone(directory.path());
+        let server = Self::leading(directory.path(), 1, "127.0.0.1:0");
         Self { directory: Some(directory), ..server }
     }
 
