@@ -124,19 +124,33 @@ pub trait LogStore: Send + Sync + 'static {
     }
 
     /// Like [`get_entries`](LogStore::get_entries), but stops once the encoded entries reach `max_bytes`. The first entry is
-    /// returned regardless of its size.
+    /// returned regardless of its size. The default implementation reads batches of up to 64 entries.
     async fn read_limited(&self, range: RangeInclusive<u64>, max_bytes: usize) -> Result<Vec<Entry>, Error> {
-        let mut out = Vec::new();
-        let mut bytes = 0;
-        for index in range {
-            let Some(entry) = self.entry(index).await? else {
-                break;
+        // An adaptor may implement `get_entries` by calling this method without a limit, so that case must not call it back.
+        let window_max = if max_bytes == usize::MAX { 1 } else { 64 };
+        let (mut next, last) = range.into_inner();
+        let (mut out, mut bytes, mut window) = (Vec::new(), 0, 1);
+        while next <= last {
+            let end = last.min(next.saturating_add(window - 1));
+            let (single, batch) = if end == next {
+                (self.entry(next).await?, Vec::new())
+            } else {
+                (None, self.get_entries(next..=end).await?)
             };
-            bytes += entry.encoded_len();
-            if !out.is_empty() && bytes > max_bytes {
+            let mut largest = 1;
+            for entry in single.into_iter().chain(batch) {
+                largest = largest.max(entry.encoded_len());
+                bytes += entry.encoded_len();
+                if !out.is_empty() && bytes > max_bytes {
+                    return Ok(out);
+                }
+                out.push(entry);
+                next += 1;
+            }
+            if next <= end || bytes >= max_bytes {
                 break;
             }
-            out.push(entry);
+            window = (((max_bytes - bytes) / largest) as u64).clamp(1, window_max.min(2 * window));
         }
         Ok(out)
     }
