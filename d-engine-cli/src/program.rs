@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
-use d_engine::config::Engine;
+use d_engine::config::{Engine, StorageOptions};
 use d_engine::{Backend, Error, Node, NodeBuilder, NodeConfig, NodeStores};
 
 /// The name of the standard binary, which the commands in messages begin with.
@@ -107,7 +107,11 @@ pub(crate) fn builder(config: NodeConfig) -> NodeBuilder {
     steps.fold(Node::builder(config), |builder, step| step(builder))
 }
 
-/// Opens the stores of a stopped node, for a backup, a restore or a recovery.
-pub(crate) fn stores(dir: &Path, engine: Engine) -> Result<NodeStores, Error> {
-    builder(NodeConfig::for_dir(dir).engine(engine)).into_stores()
+/// Returns a function that opens the stores in a directory, for a backup, a restore or a recovery.
+pub(crate) fn stores(engine: Engine, options: StorageOptions) -> impl Fn(&Path) -> Result<NodeStores, Error> + Clone {
+    move |dir| {
+        let mut config = NodeConfig::for_dir(dir).engine(engine);
+        config.storage.options = options.clone();
+        builder(config).into_stores()
+    }
 }

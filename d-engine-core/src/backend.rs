@@ -1,8 +1,11 @@
 //! A storage backend: a name, and how to open its two stores.
 
+use std::collections::BTreeMap;
+use std::fmt;
 use std::path::Path;
+use std::str::FromStr;
 
-use crate::{KvStore, Result, StorageEngine};
+use crate::{Error, KvStore, Result, StorageEngine};
 
 /// A named kind of storage for a node's log and key-value data.
 ///
@@ -12,8 +15,11 @@ use crate::{KvStore, Result, StorageEngine};
 ///
 /// Each store gets a directory of its own, which it must create if necessary. While a durable store is open, it must hold an
 /// exclusive lock ([`File::try_lock`](std::fs::File::try_lock)), and opening it again must fail with
-/// [`Error::Locked`](crate::Error::Locked). Lock the file `LOCK` in the directory, so that `log check` and `serve --check` detect a
+/// [`Error::Locked`]. Lock the file `LOCK` in the directory, so that `log check` and `serve --check` detect a
 /// running node too. Both methods may block.
+///
+/// A new directory must yield an empty store, and a store must move with the files in its directory. The directory may be the root of
+/// a volume, so leave the entries `lost+found` and `.aside` alone.
 pub trait Backend: 'static {
     /// The name in `--engine`, in `storage.engine` and in data directories. It consists of lower-case ASCII letters, digits, `-` and
     /// `_`, and must never change.
@@ -32,6 +38,8 @@ pub trait Backend: 'static {
     const REBUILDS_DATA_AFTER_CRASH: bool = false;
     /// Whether all key-value data must fit in memory. `doctor` then compares the data with the available memory.
     const KEEPS_DATA_IN_MEMORY: bool = Self::IS_VOLATILE;
+    /// The backend's own options, which users set in `storage.options`. The node refuses any other name.
+    const OPTIONS: &'static [BackendOption] = &[];
 
     /// The store for the Raft log and the hard state.
     type Log: StorageEngine;
@@ -47,9 +55,34 @@ pub trait Backend: 'static {
     /// Opens the key-value data in `dir`. A node with a custom state machine does not call this.
     ///
     /// # Errors
-    /// After [`Error::Corrupt`](crate::Error::Corrupt), the node moves the directory aside, calls this method again, and rebuilds
+    /// After [`Error::Corrupt`], the node moves the directory aside, calls this method again, and rebuilds
     /// the data from its snapshot and log. Any other error prevents the node from starting.
     fn open_data(dir: &Path, options: &BackendOptions) -> Result<Self::Data>;
+}
+
+/// Declares one of a backend's [own options](Backend::OPTIONS).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BackendOption {
+    /// The name, which consists of lower-case ASCII letters, digits and `_`.
+    pub name: &'static str,
+    /// A one-line description for `config explain storage.options`.
+    pub about: &'static str,
+    /// Whether the value must never be shown.
+    pub is_secret: bool,
+}
+
+impl BackendOption {
+    /// Declares an option whose value may be shown.
+    pub const fn new(name: &'static str, about: &'static str) -> Self {
+        Self { name, about, is_secret: false }
+    }
+
+    /// Hides the value in listings, and in the errors from opening a store.
+    #[must_use]
+    pub const fn secret(self) -> Self {
+        Self { is_secret: true, ..self }
+    }
 }
 
 /// The node's `storage` settings. A [`Backend`] ignores those that do not apply to it.
@@ -65,10 +98,65 @@ pub struct BackendOptions {
     /// The node will replace the stored data with a snapshot, so the file backend need not load it.
     #[doc(hidden)]
     pub is_data_outdated: bool,
+    own: OwnOptions,
+}
+
+impl BackendOptions {
+    /// Returns the value of one of the backend's [own options](Backend::OPTIONS), if it is set.
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.own.0.get(name).map(String::as_str)
+    }
+
+    /// Returns the value of an option that has no default.
+    ///
+    /// # Errors
+    /// Returns `Invalid` if the option is not set.
+    pub fn require(&self, name: &str) -> Result<&str> {
+        self.get(name).ok_or_else(|| {
+            Error::invalid(format!(
+                "storage.options.{name} is required; set it in the configuration file, with --set, or in \
+                 D_ENGINE__STORAGE__OPTIONS__{}",
+                name.to_ascii_uppercase()
+            ))
+        })
+    }
+
+    /// Parses the value of an option, if it is set.
+    ///
+    /// # Errors
+    /// Returns `Invalid` if the value is not a `T`. The message omits the parser's error, which may quote a secret.
+    pub fn parse<T: FromStr>(&self, name: &str) -> Result<Option<T>> {
+        let invalid =
+            |_| Error::invalid(format!("storage.options.{name} is not a valid {}", std::any::type_name::<T>()));
+        self.get(name).map(|value| value.parse().map_err(invalid)).transpose()
+    }
+
+    /// Sets one of the backend's own options, to open a store without a node.
+    #[must_use]
+    pub fn with(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.own.0.insert(name.into(), value.into());
+        self
+    }
 }
 
 impl Default for BackendOptions {
     fn default() -> Self {
-        Self { cache_bytes: 256 << 20, tail_bytes: 16 << 20, segment_bytes_max: 64 << 20, is_data_outdated: false }
+        Self {
+            cache_bytes: 256 << 20,
+            tail_bytes: 16 << 20,
+            segment_bytes_max: 64 << 20,
+            is_data_outdated: false,
+            own: OwnOptions::default(),
+        }
+    }
+}
+
+/// Values by name. `Debug` shows only the names.
+#[derive(Clone, Default, PartialEq, Eq)]
+struct OwnOptions(BTreeMap<String, String>);
+
+impl fmt::Debug for OwnOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.0.keys()).finish()
     }
 }

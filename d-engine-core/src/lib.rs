@@ -23,7 +23,7 @@ mod store_limits;
 
 /// The attribute required on implementations of the async traits.
 pub use async_trait::async_trait;
-pub use backend::{Backend, BackendOptions};
+pub use backend::{Backend, BackendOption, BackendOptions};
 /// The cheaply cloneable byte buffer used in the traits' signatures.
 pub use bytes::Bytes;
 // Everything else in d-engine-types is available under this crate's name too, but is documented there.

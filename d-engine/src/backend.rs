@@ -3,7 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use d_engine_core::{Backend, BackendOptions, KvStore, LogStore, MetaStore, Result, StorageEngine};
+use d_engine_core::{
+    Backend, BackendOption, BackendOptions, Error, KvStore, LogStore, MetaStore, Result, StorageEngine,
+};
 
 /// The constants and functions of a [`Backend`].
 #[derive(Debug, Clone, Copy)]
@@ -15,6 +17,7 @@ pub struct AnyBackend {
     pub survives_power_loss: bool,
     pub rebuilds_data_after_crash: bool,
     pub keeps_data_in_memory: bool,
+    pub options: &'static [BackendOption],
     pub open_log: fn(&Path, &BackendOptions) -> Result<Storage>,
     pub open_data: fn(&Path, &BackendOptions) -> Result<Arc<dyn KvStore>>,
 }
@@ -22,6 +25,12 @@ pub struct AnyBackend {
 impl AnyBackend {
     pub(crate) fn of<B: Backend>() -> Self {
         const { assert!(is_name(B::NAME), "Backend::NAME must consist of lower-case ASCII letters, digits, - and _") };
+        const {
+            assert!(
+                are_option_names(B::OPTIONS),
+                "an option's name must consist of lower-case ASCII letters, digits and _"
+            )
+        };
         Self {
             name: B::NAME,
             about: B::ABOUT,
@@ -29,14 +38,18 @@ impl AnyBackend {
             survives_power_loss: B::SURVIVES_POWER_LOSS,
             rebuilds_data_after_crash: B::REBUILDS_DATA_AFTER_CRASH,
             keeps_data_in_memory: B::KEEPS_DATA_IN_MEMORY,
+            options: B::OPTIONS,
             open_log: |dir, options| {
-                let mut storage = Storage::of(&B::open_log(dir, options)?);
+                let log = B::open_log(dir, options).map_err(|error| without_secrets(error, B::OPTIONS, options))?;
+                let mut storage = Storage::of(&log);
                 // If the backend and its engine disagree, the weaker guarantee applies.
                 storage.is_volatile |= B::IS_VOLATILE;
                 storage.survives_power_loss &= B::SURVIVES_POWER_LOSS;
                 Ok(storage)
             },
-            open_data: |dir, options| Ok(Arc::new(B::open_data(dir, options)?)),
+            open_data: |dir, options| {
+                Ok(Arc::new(B::open_data(dir, options).map_err(|error| without_secrets(error, B::OPTIONS, options))?))
+            },
         }
     }
 
@@ -70,6 +83,42 @@ const fn is_name(name: &str) -> bool {
         rest = tail;
     }
     rest.is_empty() && !name.is_empty()
+}
+
+/// A name must fit into that of an environment variable.
+const fn are_option_names(options: &[BackendOption]) -> bool {
+    let [first, others @ ..] = options else { return true };
+    let mut rest = first.name.as_bytes();
+    while let [b'a'..=b'z' | b'0'..=b'9' | b'_', tail @ ..] = rest {
+        rest = tail;
+    }
+    rest.is_empty() && !first.name.is_empty() && are_option_names(others)
+}
+
+/// Replaces secret values with their keys, because a database client may quote its connection string.
+fn without_secrets(mut error: Error, declared: &[BackendOption], options: &BackendOptions) -> Error {
+    for BackendOption { name, .. } in declared.iter().filter(|option| option.is_secret) {
+        let is_quoted = |secret: &&str| !secret.is_empty() && format!("{error} {error:?}").contains(secret);
+        let Some(secret) = options.get(name).filter(is_quoted) else { continue };
+        let hide = |text: &str| text.replace(secret, &format!("<storage.options.{name}>"));
+        match &mut error {
+            Error::Io { doing, source } | Error::Shortage { doing, source } => {
+                *doing = hide(doing);
+                if source.get_ref().is_some() {
+                    *source = std::io::Error::new(source.kind(), hide(&source.to_string()));
+                }
+            }
+            Error::Backend(source) => *source = hide(&source.to_string()).into(),
+            Error::NoSpace { doing: text }
+            | Error::Corrupt { place: text, .. }
+            | Error::Poisoned { why: text }
+            | Error::Locked { path: text }
+            | Error::Unsupported { what: text }
+            | Error::Invalid { why: text } => *text = hide(text),
+            _ => {}
+        }
+    }
+    error
 }
 
 /// An open log and hard state.

@@ -22,6 +22,7 @@ mod listeners;
 mod load;
 mod memory;
 mod nearest;
+mod options;
 mod problem;
 mod sections;
 mod seeds;
@@ -51,6 +52,7 @@ pub use keys::{
     SnapshotSection, StorageSection, TlsSection,
 };
 pub use load::{Explained, Origin};
+pub use options::StorageOptions;
 pub use problem::{ConfigErrors, ConfigProblem, Place};
 pub(crate) use seeds::IdOrigin;
 pub use tls::TlsMode;
@@ -254,6 +256,13 @@ impl NodeConfig {
     #[must_use]
     pub fn engine(mut self, engine: Engine) -> Self {
         self.storage.engine = Some(engine);
+        self
+    }
+
+    /// Sets `storage.options.NAME`, one of the backend's [own options](crate::Backend::OPTIONS).
+    #[must_use]
+    pub fn backend_option(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.storage.options.set(name, value);
         self
     }
 

@@ -15,6 +15,7 @@ use crate::common::engine::{available, engine};
 use crate::common::failure::Failure;
 use crate::common::input::{member, quoted};
 use crate::common::output::{Format, print_error};
+use crate::common::settings::OptionArguments;
 use crate::program;
 
 /// Creates the data directory for one node of a new cluster from an archive or an etcd snapshot
@@ -38,6 +39,8 @@ pub(crate) struct Restore {
     /// Storage engine for the new data directory
     #[arg(long, value_parser = engine(), default_value = program::default_engine().name())]
     engine: Engine,
+    #[command(flatten)]
+    options: OptionArguments,
     /// Name that distinguishes this cluster from others restored from the same archive with the same members
     #[arg(long, value_name = "NAME", default_value = "")]
     cluster_name: String,
@@ -53,14 +56,16 @@ pub(crate) struct Restore {
 }
 
 pub(super) async fn restore(arguments: Restore) -> Result<(), Failure> {
-    let Restore { file, node_id, members, dir, engine, cluster_name, access_off, revisions, output } = arguments;
+    let Restore { file, node_id, members, dir, engine, options, cluster_name, access_off, revisions, output } =
+        arguments;
     let asked = revisions.revisions()?;
     available(engine)?;
+    let open = program::stores(engine, options.load(engine)?);
     let Source { archive, is_etcd } = source::open(&file, &dir)?;
     let listen = members.iter().find(|(node, _)| *node == node_id).map(|(_, address)| address.clone());
     let request = d_engine::Restore::new(node_id, members).cluster_name(cluster_name).revisions(asked);
     let request = if access_off { request.access_off() } else { request };
-    let made = d_engine::restore(archive, &dir, request, move |dir| program::stores(dir, engine)).await;
+    let made = d_engine::restore(archive, &dir, request, open).await;
     let made = made.map_err(|error| refusal(&error))?;
     let NewCluster { cluster, at, revisions, .. } = made;
     let (index, term, shown) = (at.index, at.term, dir.display().to_string());

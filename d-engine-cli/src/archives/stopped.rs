@@ -11,13 +11,16 @@ use super::recover::refusal;
 use crate::common::engine::available;
 use crate::common::failure::{Failure, OrFail as _};
 use crate::common::output::print_error;
+use crate::common::settings::OptionArguments;
 use crate::program;
 
-#[derive(Debug, Clone, Copy, Args)]
+#[derive(Debug, Args)]
 pub(super) struct SalvageArguments {
     /// Uses a data directory although a consistency check has found that its state differs from the majority's
     #[arg(long)]
     allow_diverged: bool,
+    #[command(flatten)]
+    options: OptionArguments,
 }
 
 /// Opens the directory on the storage engine that it was created with. `node` is used only if the hard state is unreadable.
@@ -29,9 +32,10 @@ pub(super) async fn open_stopped(
     let engine = d_engine::engine_of(dir).or_try("d-engine --version")?;
     engine.map_or(Ok(()), available)?;
     let engine = engine.unwrap_or_else(program::default_engine);
-    let open = move |dir: &Path| program::stores(dir, engine);
+    let options = arguments.options.load(engine)?;
     // Checked first, because opening would move a damaged state aside, and does not read everything.
-    let damage = crate::log::damage_in(dir).await;
+    let damage = crate::log::damage_in(dir, &options.to_backend_options()).await;
+    let open = program::stores(engine, options);
     if damage.is_empty() && !dir.join("REPAIR").exists() {
         return Survivor::open(dir, open).await.map_err(|error| refusal(&error));
     }

@@ -5,6 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use d_engine::config::BackupSection;
+use d_engine::config::StorageOptions;
 use d_engine::recovery::RebuildError;
 use d_engine::{Node, NodeConfig};
 use d_engine_backup::{BackupError, Fetched, Point, Stretch, format_time, parse_time};
@@ -83,13 +84,19 @@ async fn list(location: &Location) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The options in the environment are meant for the node's engine, so they do not apply to the default engine for replays.
+fn engine_options(Replay { engine, options, .. }: &Replay) -> Result<StorageOptions, Failure> {
+    available(*engine)?;
+    let is_default = *engine == super::replay_engine() && options.config.is_none() && options.settings.is_empty();
+    if is_default { Ok(StorageOptions::default()) } else { options.load(*engine) }
+}
+
 async fn verify(location: &Location, replay: Replay, work_dir: Option<PathBuf>) -> Result<(), Failure> {
-    let Replay { cluster, engine, allow_unencrypted } = replay;
+    let Replay { cluster, allow_unencrypted, .. } = replay;
     let backup = location.open()?.allow_unencrypted(allow_unencrypted);
-    available(engine)?;
+    let open = program::stores(replay.engine, engine_options(&replay)?);
     let work_dir = work_dir.unwrap_or_else(default_work_dir);
-    let verified =
-        backup.verify(cluster, move |dir| program::stores(dir, engine), &work_dir, progress(location.output)).await;
+    let verified = backup.verify(cluster, open, &work_dir, progress(location.output)).await;
     let verified = verified.map_err(|error| location.failure(&backup, &error))?;
     location.warn_of_unencrypted(verified.unencrypted_objects);
     let (objects, bytes, entries, compared) = (verified.objects, verified.bytes, verified.entries, verified.compared);
@@ -147,17 +154,16 @@ async fn base(location: &Location, cluster: Option<u128>, seconds: u64) -> Resul
 }
 
 async fn fetch(location: &Location, replay: Replay, point: Point, file: &Path) -> Result<(), Failure> {
-    let Replay { cluster, engine, allow_unencrypted } = replay;
+    let Replay { cluster, allow_unencrypted, .. } = replay;
     let backup = location.open()?.allow_unencrypted(allow_unencrypted);
-    available(engine)?;
+    let open = program::stores(replay.engine, engine_options(&replay)?);
     let (name, another) = (file.display().to_string(), "d-engine backup fetch URL NEW_FILE");
     if name == "-" {
         return Err(Failure::usage("fetch cannot write to standard output; give a file name").next(another));
     } else if file.symlink_metadata().is_ok() {
         return Err(Failure::new(format!("{name} already exists and was not overwritten")).next(another));
     }
-    let fetched =
-        backup.fetch(cluster, point, move |dir| program::stores(dir, engine), file, progress(location.output)).await;
+    let fetched = backup.fetch(cluster, point, open, file, progress(location.output)).await;
     let fetched = fetched.map_err(|error| location.failure(&backup, &error))?;
     let Fetched { head, index, time, base_index, unencrypted_objects, skipped, warnings, .. } = fetched;
     warnings.iter().for_each(|warning| print_error(format_args!("warning: {warning}")));

@@ -10,7 +10,7 @@ use d_engine::config::Engine;
 
 use crate::common::engine::engine;
 use crate::common::output::Format;
-use crate::program;
+use crate::common::settings::OptionArguments;
 pub(crate) use commands::{Uploader, backup};
 
 #[derive(Debug, Subcommand)]
@@ -91,18 +91,18 @@ pub(crate) struct Replay {
     /// Storage engine on which the log is replayed; it does not affect the result
     #[arg(long, value_parser = engine(), default_value = replay_engine().name())]
     engine: Engine,
+    #[command(flatten)]
+    options: OptionArguments,
     /// Accepts unencrypted objects although a key is given, for a backup that was started without a key
     #[arg(long)]
     allow_unencrypted: bool,
 }
 
-/// The file engine keeps all data in memory, and a backup does not say how large its state will become.
+/// A built-in engine, because the program's own may lead to the live database. The file engine comes last: it keeps all data in memory,
+/// and a backup does not say how large its state will become.
 fn replay_engine() -> Engine {
     let mut on_disk = ["redb", "rocksdb"].into_iter().filter_map(|name| name.parse::<Engine>().ok());
-    match program::default_engine() {
-        Engine::File => on_disk.find(|engine| engine.is_available()).unwrap_or(Engine::File),
-        engine => engine,
-    }
+    on_disk.find(|engine| engine.is_available()).unwrap_or(Engine::File)
 }
 
 /// Also accepts the separators with which numbers are printed.

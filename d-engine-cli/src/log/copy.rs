@@ -20,7 +20,7 @@ const REMEDY: Remedy = Remedy(
 
 impl View {
     /// Opens a copy of the directory, which itself stays unchanged.
-    pub(super) async fn of_copy(backend: AnyBackend, dir: &Path) -> Result<Self, Error> {
+    pub(super) async fn of_copy(backend: AnyBackend, dir: &Path, options: &BackendOptions) -> Result<Self, Error> {
         let engine = backend.name;
         let reading = |error| Error::io(format!("reading the directory {}", dir.display()), error);
         let no_log = |why| Error::invalid(format!("{} does not contain a \"{engine}\" log: {why}", dir.display()));
@@ -38,7 +38,7 @@ impl View {
         let temporary = Temporary::new("copy").map_err(copying)?;
         let copy = temporary.path().join("data");
         copy_dir(dir, &copy).map_err(copying)?;
-        let mut view = match (backend.open_log)(&copy, &BackendOptions::default()) {
+        let mut view = match (backend.open_log)(&copy, options) {
             Ok(opened) => Self::of_engine(engine, dir, &opened).await,
             Err(error @ (Error::Io { .. } | Error::NoSpace { .. } | Error::Shortage { .. })) => return Err(error),
             Err(error) => Self { damage: vec![error], ..Self::empty(engine, dir) },
@@ -124,13 +124,14 @@ mod tests {
             let entries = (1..=5).map(|index| Entry::new(index, 1 + index / 3, EntryKind::Noop, b"")).collect();
             engine.log_store().persist_entries(entries).await.unwrap();
             engine.log_store().purge(LogId::new(1, 2)).await.unwrap();
-            let locked = View::read(Engine::File, dir.path()).await;
+            let locked = View::read(Engine::File, dir.path(), &BackendOptions::default()).await;
             assert!(matches!(locked, Err(Error::Locked { .. })));
-            let locked = View::of_copy(Engine::File.backend().unwrap(), dir.path()).await;
+            let locked = View::of_copy(Engine::File.backend().unwrap(), dir.path(), &BackendOptions::default()).await;
             assert!(matches!(locked, Err(Error::Locked { .. })));
         }
-        let files = View::read(Engine::File, dir.path()).await.unwrap();
-        let traits = View::of_copy(Engine::File.backend().unwrap(), dir.path()).await.unwrap();
+        let files = View::read(Engine::File, dir.path(), &BackendOptions::default()).await.unwrap();
+        let traits =
+            View::of_copy(Engine::File.backend().unwrap(), dir.path(), &BackendOptions::default()).await.unwrap();
         assert!(files.damage.is_empty() && traits.damage.is_empty(), "{files:?} {traits:?}");
         assert_eq!((files.hard_state, files.log.as_ref()), (traits.hard_state, traits.log.as_ref()));
         assert_eq!(files.log.unwrap().runs, [LogId::new(2, 3)]);

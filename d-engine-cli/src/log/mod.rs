@@ -11,10 +11,12 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use d_engine::Error;
 use d_engine::config::Engine;
+use d_engine::storage::BackendOptions;
 
 use crate::common::engine::{available, engine};
 use crate::common::failure::{Failure, OrFail as _};
 use crate::common::output::{Format, print_error};
+use crate::common::settings::OptionArguments;
 use crate::common::text::thousands;
 use view::View;
 
@@ -41,6 +43,8 @@ pub(crate) struct Target {
     /// Storage engine of the log, which may differ from that of the state machine; detected automatically by default
     #[arg(long, value_parser = engine())]
     engine: Option<Engine>,
+    #[command(flatten)]
+    options: OptionArguments,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
@@ -49,16 +53,17 @@ pub(crate) struct Target {
 pub(crate) async fn log(command: Log) -> Result<(), Failure> {
     match command {
         Log::Inspect(target) => {
-            let view = read(&target).await?;
+            let (view, _) = read(&target).await?;
             print::view(&view, target.output);
             damage(&view, &view.dir).iter().for_each(print_error);
             Ok(())
         }
         Log::Check(target) => {
-            let mut view = read(&target).await?;
+            let (mut view, options) = read(&target).await?;
             if view.dir != target.dir {
-                view.damage
-                    .extend(state::damage(&target.dir, &std::env::temp_dir()).or_try("d-engine log check --help")?);
+                view.damage.extend(
+                    state::damage(&target.dir, &std::env::temp_dir(), &options).or_try("d-engine log check --help")?,
+                );
             }
             print::check(&view, target.output);
             let next = format!("d-engine log inspect {}", target.dir.display());
@@ -69,16 +74,20 @@ pub(crate) async fn log(command: Log) -> Result<(), Failure> {
 }
 
 /// Returns the damage in the data directory of a stopped node, as far as it can be checked. Opening the directory reports the rest.
-pub(crate) async fn damage_in(dir: &Path) -> Vec<Error> {
+pub(crate) async fn damage_in(dir: &Path, options: &BackendOptions) -> Vec<Error> {
     let log = dir.join("log");
     let mut damage = match engine_of(&log) {
-        Ok(engine) => match View::read(engine, &log).await {
+        Ok(engine) => match View::read(engine, &log, options).await {
             Err(Error::Locked { .. }) => return Vec::new(),
             view => view.map(|view| view.damage).unwrap_or_default(),
         },
         Err(_) => Vec::new(),
     };
-    damage.extend(state::damage(dir, dir).or_else(|_| state::damage(dir, &std::env::temp_dir())).unwrap_or_default());
+    damage.extend(
+        state::damage(dir, dir, options)
+            .or_else(|_| state::damage(dir, &std::env::temp_dir(), options))
+            .unwrap_or_default(),
+    );
     damage.retain(|error| matches!(error, Error::Corrupt { .. } | Error::Io { .. }));
     damage
 }
@@ -93,7 +102,7 @@ fn damage(view: &View, dir: &Path) -> Option<String> {
     Some(format!("{} is corrupt {places}: {first}", dir.display()))
 }
 
-async fn read(target: &Target) -> Result<View, Failure> {
+async fn read(target: &Target) -> Result<(View, BackendOptions), Failure> {
     let dir = log_dir(&target.dir);
     let engine = match target.engine {
         // A node with its data on RocksDB keeps its log in files.
@@ -101,7 +110,11 @@ async fn read(target: &Target) -> Result<View, Failure> {
         Some(named) => named,
     };
     available(engine)?;
-    View::read(engine, &dir).await.map(View::with_damaged_tail).map_err(|error| match error {
+    // The options belong to the directory's backend, even if that keeps its log in files.
+    let backend = d_engine::engine_of(&dir.join("..")).ok().flatten().unwrap_or(engine);
+    let options = target.options.load(backend)?.to_backend_options();
+    let view = View::read(engine, &dir, &options).await;
+    view.map(|view| (view.with_damaged_tail(), options)).map_err(|error| match error {
         Error::Locked { .. } => Failure::new(format!(
             "{} is in use by a running node, so writes in progress could be reported as corruption; stop the node, or \
              inspect a copy",

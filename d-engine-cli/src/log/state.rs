@@ -12,7 +12,7 @@ use super::copy::name_original;
 use crate::common::temporary::Temporary;
 
 /// Returns the damage in the data directory `dir` of a stopped node, and changes nothing. A database is copied to `temporary` first.
-pub(super) fn damage(dir: &Path, temporary: &Path) -> Result<Vec<Error>, Error> {
+pub(super) fn damage(dir: &Path, temporary: &Path, options: &BackendOptions) -> Result<Vec<Error>, Error> {
     let mut damage = d_engine::recovery::check_snapshots(dir);
     let data = dir.join("kv");
     // A checkpoint identifies its backend, even if the label is damaged.
@@ -21,9 +21,10 @@ pub(super) fn damage(dir: &Path, temporary: &Path) -> Result<Vec<Error>, Error> 
         None => Ok(()),
         Some((Engine::File, _)) => FileKvStore::check(&data),
         Some((_, Some(backend))) if backend.rebuilds_data_after_crash && backend.survives_power_loss_in(dir) => {
-            check_seal(dir).and_then(|is_sealed| if is_sealed { check_copy(backend, &data, temporary) } else { Ok(()) })
+            check_seal(dir)
+                .and_then(|is_sealed| if is_sealed { check_copy(backend, &data, temporary, options) } else { Ok(()) })
         }
-        Some((_, Some(backend))) => check_copy(backend, &data, temporary),
+        Some((_, Some(backend))) => check_copy(backend, &data, temporary, options),
         Some((engine, None)) => {
             let note =
                 format!("note: {} was not checked, because this binary lacks the {engine} engine", data.display());
@@ -52,13 +53,13 @@ fn check_seal(dir: &Path) -> Result<bool, Error> {
     }
 }
 
-fn check_copy(backend: AnyBackend, data: &Path, temporary: &Path) -> Result<(), Error> {
+fn check_copy(backend: AnyBackend, data: &Path, temporary: &Path, options: &BackendOptions) -> Result<(), Error> {
     let doing = format!("copying {} to {}", data.display(), temporary.display());
     let temporary =
         Temporary::within(temporary, "copy").map_err(|source| Error::Shortage { doing: doing.clone(), source })?;
     let copy = temporary.path().join("data");
     copy_dir(data, &copy).map_err(|error| Error::refused(doing, error))?;
-    let checked = (backend.open_data)(&copy, &BackendOptions::default()).and_then(|store| store.scrub(&mut ()));
+    let checked = (backend.open_data)(&copy, options).and_then(|store| store.scrub(&mut ()));
     checked.map_err(|mut error| {
         name_original(&mut error, &copy, data);
         if let Error::Corrupt { place, .. } = &mut error {

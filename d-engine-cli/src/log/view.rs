@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use d_engine::config::Engine;
 use d_engine::file::{self, SegmentView, StateView};
-use d_engine::storage::LogSummary;
+use d_engine::storage::{BackendOptions, LogSummary};
 use d_engine::{Error, HardState};
 
 /// What a directory holds.
@@ -24,9 +24,11 @@ pub(super) struct View {
 }
 
 impl View {
-    pub(super) async fn read(engine: Engine, dir: &Path) -> Result<Self, Error> {
+    pub(super) async fn read(engine: Engine, dir: &Path, options: &BackendOptions) -> Result<Self, Error> {
         match engine.backend() {
-            Some(backend) if engine != Engine::File && !backend.is_volatile => Self::of_copy(backend, dir).await,
+            Some(backend) if engine != Engine::File && !backend.is_volatile => {
+                Self::of_copy(backend, dir, options).await
+            }
             _ => Self::of_files(dir),
         }
     }

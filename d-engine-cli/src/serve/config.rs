@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use crate::common::failure::Failure;
 use crate::common::output::{Format, print_error};
+pub(crate) use crate::common::settings::{environment, path, setting};
 
 /// Lists the configuration keys, the values that `serve` would use, and the source of each value
 #[derive(Debug, Args)]
@@ -61,23 +62,6 @@ impl Layers {
         ineffective_variables(environment().map(|(name, _)| name)).iter().for_each(print_error);
         NodeConfig::load_explained(path(self.config).as_deref(), environment(), self.settings)
     }
-}
-
-/// `SECTION.KEY=VALUE`.
-pub(crate) fn setting(text: &str) -> Result<(String, String), String> {
-    let (key, value) =
-        text.split_once('=').ok_or("expected SECTION.KEY=VALUE, such as raft.heartbeat_interval_ms=50")?;
-    Ok((key.to_owned(), value.to_owned()))
-}
-
-/// The environment variables that are UTF-8.
-pub(crate) fn environment() -> impl Iterator<Item = (String, String)> {
-    std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-}
-
-/// The path of a configuration file, which may be standard input.
-pub(crate) fn path(named: Option<PathBuf>) -> Option<PathBuf> {
-    named.map(|path| if path.as_os_str() == "-" { "/dev/stdin".into() } else { path })
 }
 
 /// Variables that look like settings and have no effect, with what was probably meant.

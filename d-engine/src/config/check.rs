@@ -58,6 +58,9 @@ impl NodeConfig {
         self.tls.check(&mut problems);
         self.check_quota(&mut problems);
         self.check_units(&mut problems);
+        if let Some(backend) = self.storage.engine.and_then(super::Engine::backend) {
+            problems.extend(self.storage.options.unknown(backend));
+        }
         let (min, max) = (self.raft.election_timeout_min_ms, self.raft.election_timeout_max_ms);
         if max > min && max - min < ELECTION_SPREAD_MIN_MS {
             let why = format!(

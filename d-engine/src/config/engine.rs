@@ -96,7 +96,7 @@ impl Engine {
 
 impl StorageSection {
     pub(crate) fn backend_options(&self) -> BackendOptions {
-        let mut options = BackendOptions::default();
+        let mut options = self.options.to_backend_options();
         options.cache_bytes = self.cache_bytes;
         options.tail_bytes = self.tail_bytes;
         options.segment_bytes_max = self.segment_bytes_max;

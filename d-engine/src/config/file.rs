@@ -8,7 +8,8 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue, Error};
 
 use super::ConfigProblem;
-use super::key::section_about;
+use super::key::{key, section_about};
+use super::options::OPTIONS;
 use super::problem::Place;
 use super::syntax_hints;
 use super::value::Value;
@@ -72,6 +73,10 @@ impl File<'_> {
         let text = &self.text[statement.clone()];
         let key = self.key_at(statement.start);
         let (why, span) = match syntax_hints::find(text) {
+            // A hint may quote the value.
+            _ if self.may_hold_secret(statement.start) => {
+                (format!("is not valid TOML: {}", error.message()), statement)
+            }
             Some((why, at)) => (why, statement.start + at.start..statement.start + at.end),
             None => (format!("is not valid TOML: {}", error.message()), error.span().unwrap_or(statement)),
         };
@@ -87,8 +92,17 @@ impl File<'_> {
         for (section, content) in root {
             match content.get_ref() {
                 DeValue::Table(keys) if !keys.is_empty() => {
-                    let name = |key: &str| format!("{}.{key}", section.get_ref());
-                    found.extend(keys.iter().map(|(key, value)| (name(key.get_ref()), key.span(), value)));
+                    for (key, value) in keys {
+                        let name = format!("{}.{}", section.get_ref(), key.get_ref());
+                        match value.get_ref() {
+                            DeValue::Table(options) if name.eq_ignore_ascii_case(OPTIONS) => found.extend(
+                                options
+                                    .iter()
+                                    .map(|(key, value)| (format!("{name}.{}", key.get_ref()), key.span(), value)),
+                            ),
+                            _ => found.push((name, key.span(), value)),
+                        }
+                    }
                 }
                 // A section without keys.
                 DeValue::Table(_) if section_about(section.get_ref()).is_some() => {}
@@ -137,9 +151,27 @@ impl File<'_> {
             line: self.text[..start].matches('\n').count() + 1,
             column: self.text[line.start..start].chars().count() + 1,
             width: self.text[start..end].trim_end().chars().count(),
-            text: self.text[line].to_owned(),
+            text: if self.may_hold_secret(line.start) { masked(&self.text[line]) } else { self.text[line].to_owned() },
         }
     }
+
+    /// Whether the line that begins here may set a backend's option, even under a misspelt or misplaced key.
+    fn may_hold_secret(self, start: usize) -> bool {
+        let line = &self.text[line_at(self.text, start)];
+        let is_other_key = self.key_at(start).and_then(|name| key(&name)).is_some_and(|key| key.name != OPTIONS);
+        let header = self.text[..start].lines().rev().find(|line| line.trim_start().starts_with('['));
+        let names =
+            format!("{}{}", header.unwrap_or_default(), line.split('=').next().unwrap_or_default()).to_lowercase();
+        let is_header = section_of(line).is_some() && !line.contains('=');
+        !is_header && !is_other_key && (names.contains("storage") || names.contains("option"))
+    }
+}
+
+/// Replaces everything but the key of a line with asterisks.
+fn masked(line: &str) -> String {
+    let is_key = |key: &str| key.trim().chars().all(|char| char.is_alphanumeric() || "_-.".contains(char));
+    let value = line.split_once('=').filter(|(key, _)| is_key(key)).map_or(line, |(_, value)| value.trim_start());
+    line[..line.len() - value.len()].to_owned() + &"*".repeat(value.chars().count())
 }
 
 /// TOML goes on after these, with all keys.

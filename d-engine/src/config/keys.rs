@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::key::{BYTES, BYTES_PER_S, Key, MS, PLAIN, PPM, SECONDS};
 use super::sections::sections;
 use super::value::SettingValue;
-use super::{Compression, Engine, TlsMode};
+use super::{Compression, Engine, StorageOptions, TlsMode};
 
 /// The default of `raft.clock_drift_ppm`.
 pub(super) const CLOCK_DRIFT_PPM: u32 = 100_000;
@@ -204,6 +204,10 @@ sections! {
         /// The log is purged in whole segments, so smaller segments save disk space but require more frequent file rotation.
         /// On a small disk, the maximum is 1/32 of its size.
         segment_bytes_max: u64 = 64 << 20, BYTES;
+        /// The storage engine's own options, such as a connection string.
+        ///
+        /// Set each one as `storage.options.NAME`. An option that the engine does not declare is refused.
+        options: StorageOptions = StorageOptions::default();
     }
 
     /// Snapshots, which allow the log to be purged and lagging replicas to catch up.

@@ -6,9 +6,10 @@ use std::path::Path;
 use super::file::File;
 use super::key::{Key, key, keys, section_about};
 use super::nearest::nearest;
+use super::options::{OPTIONS, option_name};
 use super::problem::Place;
 use super::value::Value;
-use super::{ConfigErrors, ConfigProblem, IdOrigin, NodeConfig};
+use super::{ConfigErrors, ConfigProblem, IdOrigin, NodeConfig, StorageOptions};
 use crate::util::text::decode;
 
 const ENVIRONMENT_PREFIX: &str = "D_ENGINE__";
@@ -76,7 +77,43 @@ impl NodeConfig {
         environment: impl IntoIterator<Item = (String, String)>,
         overrides: impl IntoIterator<Item = (String, String)>,
     ) -> Result<(Self, Vec<Explained>), ConfigErrors> {
-        let mut loader = Loader::default();
+        Loader::read(path, environment, overrides).finish()
+    }
+}
+
+impl StorageOptions {
+    /// Like [`NodeConfig::load`], for commands that run no node, so the other settings need not be consistent.
+    #[doc(hidden)]
+    pub fn load(
+        path: Option<&Path>,
+        environment: impl IntoIterator<Item = (String, String)>,
+        overrides: Vec<(String, String)>,
+    ) -> Result<Self, ConfigErrors> {
+        let environment = environment.into_iter().filter(|(name, _)| name.starts_with("D_ENGINE__STORAGE__OPTIONS"));
+        let (overrides, others): (Vec<_>, _) = overrides.into_iter().partition(|(key, _)| option_name(key).is_some());
+        let Loader { config, mut problems, .. } = Loader::read(path, environment, overrides);
+        let why = "has no effect on this command, which accepts only storage.options.NAME";
+        problems.extend(others.into_iter().map(|(key, _)| ConfigProblem::new(key, why).at(Some(Place::Override))));
+        if problems.is_empty() { Ok(config.storage.options) } else { Err(ConfigErrors::new(problems)) }
+    }
+}
+
+#[derive(Default)]
+struct Loader {
+    config: NodeConfig,
+    places: BTreeMap<String, Place>,
+    /// Keys that were given what is no value of theirs.
+    unread: BTreeSet<&'static str>,
+    problems: Vec<ConfigProblem>,
+}
+
+impl Loader {
+    fn read(
+        path: Option<&Path>,
+        environment: impl IntoIterator<Item = (String, String)>,
+        overrides: impl IntoIterator<Item = (String, String)>,
+    ) -> Self {
+        let mut loader = Self::default();
         if let Some(path) = path {
             loader.read_file(path);
         }
@@ -89,20 +126,9 @@ impl NodeConfig {
         for (key, value) in overrides {
             loader.set(&key, &Value::Text(value), Place::Override);
         }
-        loader.finish()
+        loader
     }
-}
 
-#[derive(Default)]
-struct Loader {
-    config: NodeConfig,
-    places: BTreeMap<&'static str, Place>,
-    /// Keys that were given what is no value of theirs.
-    unread: BTreeSet<&'static str>,
-    problems: Vec<ConfigProblem>,
-}
-
-impl Loader {
     fn read_file(&mut self, path: &Path) {
         let name = path.display().to_string();
         match std::fs::read(path) {
@@ -121,7 +147,7 @@ impl Loader {
         self.unread.extend(content.unread.iter().filter_map(|name| Some(key(name)?.name)));
         for (name, value, place) in content.settings {
             // Two keys in TOML, if they differ in case.
-            if let Some(Place::File { line, .. }) = key(&name).and_then(|key| self.places.get(key.name)) {
+            if let Some(Place::File { line, .. }) = self.places.get(&name.to_ascii_lowercase()) {
                 let why = format!("is set more than once; it was first set on line {line}");
                 self.problems.push(ConfigProblem::new(name, why).at(Some(place)));
             } else {
@@ -131,6 +157,13 @@ impl Loader {
     }
 
     fn set(&mut self, name: &str, value: &Value, place: Place) {
+        if let Some(option) = option_name(name) {
+            let key = format!("{OPTIONS}.{option}");
+            return match self.config.storage.options.read_one(&option, value) {
+                Ok(()) => self.places.extend([(OPTIONS.to_owned(), place.clone()), (key, place)]),
+                Err(why) => self.problems.push(ConfigProblem::new(key, why).at(Some(place))),
+            };
+        }
         let Some(key) = key(name) else {
             let key = name.rsplit_once('.').map_or(name, |(_, key)| key);
             let place = place.begin(key.chars().count());
@@ -139,7 +172,7 @@ impl Loader {
         match key.set(&mut self.config, value) {
             Ok(()) => {
                 self.unread.remove(key.name);
-                self.places.insert(key.name, place);
+                self.places.insert(key.name.to_owned(), place);
             }
             Err(why) => {
                 self.unread.insert(key.name);

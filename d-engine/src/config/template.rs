@@ -66,7 +66,7 @@ fn shown(key: &Key) -> String {
         // A test reads all of them.
         let _ = key.set(&mut config, &Value::Text(example.to_owned()));
     }
-    key.in_file(&config).unwrap_or_default()
+    (key.value)(&config).in_file()
 }
 
 /// A text as lines of comments.

@@ -290,7 +290,7 @@ fn node_id(text: &str) -> Result<NodeId, String> {
 }
 
 /// A text as TOML has it.
-fn quoted(text: &str) -> String {
+pub(super) fn quoted(text: &str) -> String {
     let mut quoted = String::from('"');
     for char in text.chars() {
         match char {

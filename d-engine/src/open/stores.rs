@@ -308,6 +308,7 @@ impl Parts {
     pub(crate) fn admit(&self, config: &NodeConfig) -> Result<AnyBackend, StartupError> {
         let dir = &config.node.data_dir;
         let (backend, creates_log) = self.select_backend(config)?;
+        config.storage.options.check(backend)?;
         if backend.is_volatile {
             return Ok(backend);
         }

@@ -9,6 +9,7 @@ mod app_handlers;
 mod app_laws;
 mod app_local;
 mod availability;
+mod backend_options;
 mod backends;
 mod backends_agree;
 mod builder;

@@ -1,7 +1,7 @@
 //! `config explain`: shows where each value comes from, or the documentation of one key.
 
 use clap::Args;
-use d_engine::config::{Key, key, keys, section_about};
+use d_engine::config::{Engine, Key, key, keys, section_about};
 use d_engine::{Explained, Origin};
 use serde_json::{Value, json};
 
@@ -9,6 +9,8 @@ use super::Layers;
 use crate::common::failure::Failure;
 use crate::common::output::{Format, print};
 use crate::serve::FLAGS;
+
+const OPTIONS: &str = "storage.options";
 
 /// Shows each value and its source, or describes one key in detail
 #[derive(Debug, Args)]
@@ -66,7 +68,7 @@ impl Wanted {
     fn find(name: &str) -> Result<Self, Failure> {
         let named = name.trim().trim_matches(['[', ']']).to_ascii_lowercase();
         let named = named.strip_prefix("d_engine__").map_or(named.clone(), |variable| variable.replacen("__", ".", 1));
-        if let Some(key) = key(&named) {
+        if let Some(key) = key(if named.starts_with(OPTIONS) { OPTIONS } else { &named }) {
             return Ok(Self::Key(key));
         }
         if section_about(&named).is_some() {
@@ -98,6 +100,9 @@ fn about(setting: &Explained, key: &Key, from: &str, format: Format) {
     }
     print(format!("{name} = {value}{readable}, source: {from}\n"));
     print(format!("{}. {}\n", key.about(), key.details()).replace(". \n", ".\n"));
+    if name == OPTIONS {
+        return print_options();
+    }
     let example = key.default_value().or_else(|| key.example().map(str::to_owned)).unwrap_or_default();
     let unit = key.unit().map(|unit| format!(", {unit}")).unwrap_or_default();
     let bounds = key.bounds().map(|bounds| format!(", {bounds}")).unwrap_or_default();
@@ -111,6 +116,19 @@ fn about(setting: &Explained, key: &Key, from: &str, format: Format) {
         ("see also", key.related().join(", ")),
     ];
     facts.iter().filter(|(_, fact)| !fact.is_empty()).for_each(|(name, fact)| print(format!("{name:<10}{fact}")));
+}
+
+/// Prints how to set an engine's own options, and lists them.
+fn print_options() {
+    print(format!("file      NAME = … in [{OPTIONS}]"));
+    print("variable  D_ENGINE__STORAGE__OPTIONS__NAME=VALUE");
+    print(format!("flag      --set {OPTIONS}.NAME=VALUE"));
+    for backend in Engine::known().into_iter().filter_map(Engine::backend) {
+        for option in backend.options {
+            let secret = if option.is_secret { " (secret)" } else { "" };
+            print(format!("{:<9} {}{secret}: {}", backend.name, option.name, option.about));
+        }
+    }
 }
 
 fn as_json(setting: &Explained, key: &Key, from: &str) -> Value {

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use d_engine::NodeConfig;
+use d_engine::storage::directory::private_file;
 
 use super::setting;
 use crate::common::failure::Failure;
@@ -26,13 +27,16 @@ pub(super) fn init(arguments: Init) -> Result<(), Failure> {
     // Off by default only for compatibility. As a variable, it yields to --set.
     let repair = ("D_ENGINE__REPAIR__AUTOMATIC".to_owned(), "true".to_owned());
     let config = NodeConfig::load(None, [repair], arguments.settings);
-    let text = config.map_err(|errors| Failure::usage(errors).next("d-engine config explain"))?.to_commented_toml();
+    let config = config.map_err(|errors| Failure::usage(errors).next("d-engine config explain"))?;
+    let text = config.to_commented_toml();
     let Some(path) = arguments.file.filter(|path| path.as_os_str() != "-") else {
         print_bytes(text.as_bytes());
         return Ok(());
     };
     let name = quoted(&path.display().to_string());
-    let made = OpenOptions::new().write(true).create_new(true).open(&path);
+    // An option may be a secret.
+    let mut file = if config.storage.options.is_empty() { OpenOptions::new() } else { private_file() };
+    let made = file.write(true).create_new(true).open(&path);
     match made.and_then(|mut file| file.write_all(text.as_bytes())) {
         Ok(()) => {
             print(format_args!("created {name}; edit it, then run: d-engine serve --config {name}"));

@@ -1,0 +1,54 @@
+//! The sources of settings: a configuration file, environment variables and `--set`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use d_engine::ConfigErrors;
+use d_engine::config::{Engine, StorageOptions};
+
+use super::failure::Failure;
+
+/// The storage engine's own options, for a command that opens stores without running a node.
+#[derive(Debug, Args)]
+pub(crate) struct OptionArguments {
+    /// Configuration file from which to read storage.options
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+    /// Sets an option of the storage engine; overrides the file and D_ENGINE__STORAGE__OPTIONS__NAME
+    #[arg(long = "set", value_name = "storage.options.NAME=VALUE", value_parser = setting)]
+    pub(crate) settings: Vec<(String, String)>,
+}
+
+impl OptionArguments {
+    /// Loads the options, and refuses those that `engine` does not declare.
+    pub(crate) fn load(&self, engine: Engine) -> Result<StorageOptions, Failure> {
+        let file = path(self.config.clone());
+        let options = StorageOptions::load(file.as_deref(), environment(), self.settings.clone()).map_err(refusal)?;
+        check_options(&options, engine).map(|()| options)
+    }
+}
+
+pub(crate) fn check_options(options: &StorageOptions, engine: Engine) -> Result<(), Failure> {
+    engine.backend().map_or(Ok(()), |backend| options.check(backend)).map_err(refusal)
+}
+
+fn refusal(errors: ConfigErrors) -> Failure {
+    Failure::usage(errors).next("d-engine config explain storage.options")
+}
+
+/// `SECTION.KEY=VALUE`.
+pub(crate) fn setting(text: &str) -> Result<(String, String), String> {
+    let (key, value) =
+        text.split_once('=').ok_or("expected SECTION.KEY=VALUE, such as raft.heartbeat_interval_ms=50")?;
+    Ok((key.to_owned(), value.to_owned()))
+}
+
+/// The environment variables that are UTF-8.
+pub(crate) fn environment() -> impl Iterator<Item = (String, String)> {
+    std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+}
+
+/// The path of a configuration file, which may be standard input.
+pub(crate) fn path(named: Option<PathBuf>) -> Option<PathBuf> {
+    named.map(|path| if path.as_os_str() == "-" { "/dev/stdin".into() } else { path })
+}

@@ -1,0 +1,98 @@
+//! A backend receives its own options from every source, and their values stay secret.
+
+use std::path::Path;
+
+use d_engine::config::Engine;
+use d_engine::mem::{MemKvStore, MemStorageEngine};
+use d_engine::storage::{BackendOption, BackendOptions, Result};
+use d_engine::{Backend, Error, Node, NodeConfig};
+
+const SECRET: &str = "hunter2";
+
+struct Guarded;
+
+impl Backend for Guarded {
+    const NAME: &'static str = "guarded";
+    const OPTIONS: &'static [BackendOption] =
+        &[BackendOption::new("password", "The password").secret(), BackendOption::new("pool", "The pool size")];
+
+    type Log = MemStorageEngine;
+    type Data = MemKvStore;
+
+    fn open_log(_: &Path, options: &BackendOptions) -> Result<Self::Log> {
+        match options.require("password")? {
+            SECRET => Ok(MemStorageEngine::new()),
+            wrong => Err(Error::backend(format!("{wrong} was rejected"))),
+        }
+    }
+
+    fn open_data(_: &Path, options: &BackendOptions) -> Result<Self::Data> {
+        options.parse::<u8>("pool").map(|_| MemKvStore::new())
+    }
+}
+
+#[test]
+fn each_option_comes_from_its_last_source_and_survives_a_file() {
+    Engine::register::<Guarded>();
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("node.toml");
+    std::fs::write(&file, "[storage.options]\nother = true\npassword = 'old'\npool = 1\n").unwrap();
+    let variable = |(name, value): (&str, &str)| (format!("D_ENGINE__STORAGE__OPTIONS__{name}"), value.to_owned());
+    let environment = [("PASSWORD", SECRET), ("POOL", "2")].map(variable);
+    let flags = [("storage.options.pool".to_owned(), "3".to_owned())];
+    let (config, listed) = NodeConfig::load_explained(Some(&file), environment, flags).unwrap();
+    let options = config.storage.options.to_backend_options();
+    assert_eq!(["other", "password", "pool"].map(|name| options.get(name).unwrap()), ["true", SECRET, "3"]);
+    let shown = format!("{config:?} {options:?} {listed:?}");
+    assert!(shown.contains("other=(hidden), password=(hidden), pool=3") && !shown.contains(SECRET), "{shown}");
+    assert_eq!(NodeConfig::from_toml("", &config.to_commented_toml()).unwrap(), config);
+    assert_eq!(toml::from_str::<NodeConfig>(&toml::to_string(&config).unwrap()).unwrap(), config);
+}
+
+#[test]
+fn a_mistake_in_the_file_does_not_reveal_a_value() {
+    for text in [
+        "[storage.options]\npassword = hunter2",
+        "[storage.options]\npassword: hunter2",
+        "[storage.options]\npassword hunter2",
+        "[storage.options]\npassword = \"hunter2",
+        "[storage.options]\npassword = \"\\hunter2\"",
+        "[storage.options]\npassword = \"\"\"\n\\hunter2\n\"\"\"",
+        "[storage.options]\npassword = ['hunter2']",
+        "[storage.options]\npassword = 'a'\npassword = 'hunter2'",
+        "[storage.options]\npassword = 'a'\nPassword = 'hunter2'",
+        "[storage.options\npassword = 'hunter2'",
+        "[storage]\npassword = 'hunter2'",
+        "[storage]\noptions = 'password=hunter2'",
+        "[storage]\nengine = 'file'\noptions.password = 'hunter2'",
+        "[node]\noptions.password = 'hunter2'",
+        "storage = { engine = 'paper', options = { password = 'hunter2' } }",
+    ] {
+        let errors = NodeConfig::from_toml("node.toml", text).unwrap_err();
+        let shown = format!("{errors} {errors:?}");
+        assert!(shown.contains("node.toml:") && !shown.contains(SECRET), "{shown}");
+    }
+}
+
+#[test]
+fn missing_unknown_and_invalid_options_are_refused_by_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = |options: &[(&str, &str)]| {
+        let config = NodeConfig::for_dir(dir.path());
+        let config = options.iter().fold(config, |config, (name, value)| config.backend_option(*name, *value));
+        Node::builder(config).backend::<Guarded>().into_stores().map(drop).map_err(|error| format!("{error} {error:?}"))
+    };
+    for (options, expected) in [
+        (
+            &[("pasword", SECRET)][..],
+            "pasword is not an option of the guarded storage engine, which accepts password, pool",
+        ),
+        (&[], "storage.options.password is required"),
+        (&[("password", "hunter22")], "<storage.options.password> was rejected"),
+        (&[("password", SECRET), ("pool", SECRET)], "storage.options.pool is not a valid u8"),
+    ] {
+        let error = open(options).unwrap_err();
+        assert!(error.contains(expected) && !error.contains(SECRET), "{error}");
+    }
+    open(&[("password", SECRET), ("pool", "4")]).unwrap();
+}
