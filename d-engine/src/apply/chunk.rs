@@ -9,6 +9,7 @@ use d_engine_core::{ApplyResult, Entry, EntryKind, Error, LogId, Severity};
 
 use super::Applier;
 use super::job::{ApplyJob, is_over};
+use super::last_applied::{advance, lags};
 use super::mark::Mark;
 use super::waiters::{Decided, not_leader};
 use crate::damage::{is_damage, read_patiently};
@@ -32,6 +33,7 @@ struct Chunk {
     first: u64,
     last: u64,
     term: Option<u64>,
+    last_command: Option<LogId>,
     /// The last entry that changes the access settings.
     access_change: Option<LogId>,
 }
@@ -112,8 +114,16 @@ impl Applier {
     ) -> Result<(), Error> {
         let mut applied = Some(applied);
         let results = self.retry(events, || applied.take().unwrap_or_else(|| self.apply_again(chunk)))?;
+        if let Some(applied) = self.unrecorded(chunk) {
+            self.retry(events, || advance(&*self.machine, applied))?;
+        }
         self.answer(chunk, results);
         Ok(())
+    }
+
+    /// Returns the last command of an applied chunk if `last_applied` does not cover it.
+    fn unrecorded(&self, chunk: &Chunk) -> Option<LogId> {
+        chunk.last_command.filter(|applied| lags(&*self.machine, *applied))
     }
 
     /// The failed attempt consumed the entries, so they are read from the log again.
@@ -137,6 +147,8 @@ impl Applier {
     pub(super) fn apply_at_once(&mut self, first: u64, last: u64, entries: Vec<Entry>) -> Result<(), Error> {
         let (chunk, commands) = self.begin(first, last, entries)?;
         let commands = match self.attempt(commands) {
+            // Persisting `last_applied` may block.
+            Ok(Attempt::Done(results)) if self.unrecorded(&chunk).is_some() => begun(std::future::ready(Ok(results))),
             Ok(Attempt::Done(results)) => {
                 self.answer(&chunk, results);
                 return Ok(());
@@ -188,7 +200,7 @@ impl Applier {
         self.terms.extend(entries.chunk_by(|a, b| a.term == b.term).map(|run| run[0].id()));
         let term = entries.last().map(|entry| entry.term);
         entries.retain(|entry| entry.kind == EntryKind::Command);
-        Ok((Chunk { first, last, term, access_change }, entries))
+        Ok((Chunk { first, last, term, last_command: entries.last().map(Entry::id), access_change }, entries))
     }
 
     /// Responds to the callers that wait for an applied chunk.

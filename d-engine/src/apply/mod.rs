@@ -8,6 +8,7 @@ pub(crate) mod access_floor;
 pub(crate) mod checks;
 mod chunk;
 mod job;
+pub(crate) mod last_applied;
 pub(crate) mod machine;
 pub(crate) mod mark;
 pub(crate) mod pace;
