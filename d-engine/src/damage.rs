@@ -204,7 +204,10 @@ pub(crate) fn is_disk_full(error: &Error) -> bool {
 /// Returns the advice for a repair that waits for disk space.
 pub(crate) fn space_advice(dir: &Path) -> String {
     let kept = dir.join(DAMAGED);
-    format!("Free some disk space, for example by moving or deleting the folders in {}/", kept.display())
+    format!(
+        "Free some disk space, for example by moving or deleting the folders in {}/ and any that they link to",
+        kept.display()
+    )
 }
 
 /// Runs `read` on the files at `path`. Some databases panic on damaged files, so a panic counts as damage.

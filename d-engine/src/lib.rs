@@ -313,6 +313,7 @@ pub mod storage {
 /// Disaster recovery: create a new cluster from an archive, or from a surviving data directory after quorum is lost.
 pub mod recovery {
     pub use crate::data_dir::seal::is_sealed;
+    pub use crate::data_dir::volume::copy_store;
     pub use crate::rebuild::{
         NewCluster, NodeStores, RebuildError, Recovered, Restore, Revisions, SalvageOptions, Salvaged, Survivor,
         replay, restore, state_digest,

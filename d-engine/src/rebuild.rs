@@ -23,6 +23,7 @@ use tokio::runtime::Handle;
 
 use crate::data_dir::machine_name;
 use crate::data_dir::restore_marker::{self, RESTORING};
+use crate::data_dir::volume::{self, STORES};
 use crate::node_core::{JUMP_MAX, SHORT_JUMP};
 use crate::snapshots::store::{Configuration, Record, SnapshotStore};
 use crate::util::fs::make_dir_all;
@@ -82,6 +83,46 @@ impl NodeStores {
             is_volatile: engine.is_volatile(),
         }
     }
+
+    /// Opens the stores of the new directory `dir`, and starts the state machine.
+    ///
+    /// Stores that ignore their directory may be those of a running node, so they are refused unless they are empty.
+    fn open_new(dir: &Path, open: impl FnOnce(&Path) -> Result<Self, Error>) -> Result<Self, Error> {
+        Self::open_checked(dir, open, |found| found == Position::default())
+    }
+
+    /// Like [`open_new`](Self::open_new), but `may_overwrite` decides which stores are accepted.
+    fn open_checked(
+        dir: &Path,
+        open: impl FnOnce(&Path) -> Result<Self, Error>,
+        may_overwrite: impl Fn(Position) -> bool,
+    ) -> Result<Self, Error> {
+        let stores = open(dir)?;
+        let check = || match may_overwrite(stores.position()?) {
+            true => Ok(()),
+            false => Err(Error::backend(
+                "the store opened for a new directory already holds data; point this command at an empty database",
+            )),
+        };
+        check()?;
+        // A state machine may load its state only now. If it is refused, it is not stopped, because that may write.
+        stores.machine.start()?;
+        check()?;
+        Ok(stores)
+    }
+
+    fn position(&self) -> Result<Position, Error> {
+        let hard_state = self.meta.load_hard_state()?;
+        Ok(Position { hard_state, last_index: self.log.last_index(), applied: self.machine.last_applied().index })
+    }
+}
+
+/// How far the stores of a directory have advanced. The default is that of empty stores.
+#[derive(Clone, Copy, Default, PartialEq)]
+struct Position {
+    hard_state: Option<HardState>,
+    last_index: u64,
+    applied: u64,
 }
 
 impl NodeBuilder {
@@ -189,9 +230,36 @@ pub enum RebuildError {
     /// The directory cannot be read or written.
     #[error(transparent)]
     Startup(#[from] StartupError),
+    /// A recovery has failed while it was overwriting stores that are outside the data directory.
+    #[error(
+        "the recovery failed while it was overwriting the stores in place: {source}. Their state was saved first; restore \
+         {archive} into an empty database"
+    )]
+    Overwritten {
+        /// The path of the archive.
+        archive: String,
+        /// The error that ended the recovery.
+        source: Error,
+    },
+    /// The new data directory is in place, but its stores could not be shown to hold the new cluster.
+    #[error("the recovered stores in {dir} could not be verified: {source}. The old directory was moved to {old}")]
+    Unverified {
+        /// The data directory.
+        dir: String,
+        /// The old directory.
+        old: String,
+        /// What reopening the stores has found.
+        source: Error,
+    },
 }
 
 impl RebuildError {
+    /// Whether [`Survivor::open`] has found that a part of the directory is missing or outdated, so that a salvage may succeed.
+    #[doc(hidden)]
+    pub fn is_incomplete(&self) -> bool {
+        matches!(self, Self::Startup(error @ StartupError::Directory(_)) if crate::repair::diagnosis::of(error).is_some())
+    }
+
     fn storage(doing: &'static str) -> impl FnOnce(Error) -> Self {
         move |source| Self::Startup(StartupError::storage(doing)(source))
     }
@@ -293,7 +361,11 @@ fn claim(dir: &Path) -> Result<(), RebuildError> {
         return Err(StartupError::HalfMade { path: dir.display().to_string() }.into());
     }
     make_dir_all(dir).map_err(RebuildError::storage("creating the new data directory"))?;
-    if let Some(found) = content(dir)?.into_iter().min() {
+    let is_empty_volume = |name: &str| {
+        let store = dir.join(name);
+        STORES.contains(&name) && volume::is_volume(&store) && volume::contents(&store).is_ok_and(|it| it.is_empty())
+    };
+    if let Some(found) = content(dir)?.into_iter().filter(|name| !is_empty_volume(name)).min() {
         return Err(RebuildError::NotEmpty { dir: dir.display().to_string(), found });
     }
     let why = "A restore or recovery is creating this directory. No node has used the directory yet.\n\
@@ -323,7 +395,11 @@ fn abandon(dir: &Path, has_existed: bool) {
             if name == RESTORING {
                 continue;
             }
-            if path.is_dir() { std::fs::remove_dir_all(&path)? } else { std::fs::remove_file(&path)? }
+            // A volume was empty when the directory was claimed, and stays in place.
+            let is_volume = has_existed && STORES.contains(&name.as_str()) && volume::is_volume(&path);
+            let made = if is_volume { volume::contents(&path) } else { Ok(vec![path]) };
+            made.and_then(|made| made.iter().try_for_each(|path| volume::discard(path)))
+                .map_err(std::io::Error::other)?;
         }
         std::fs::remove_file(dir.join(RESTORING))?;
         if has_existed { Ok(()) } else { std::fs::remove_dir(dir) }

@@ -78,7 +78,11 @@ fn warning(survivor: &Survivor) -> Vec<String> {
     let membership = survivor.membership();
     let others: Vec<String> =
         membership.members.iter().filter(|m| m.node != node).map(|m| format!("{} at {}", m.node, m.address)).collect();
-    let others = if others.is_empty() { "none".to_owned() } else { others.join(", ") };
+    let others = match () {
+        () if survivor.is_membership_lost() => "unknown, because no snapshot is left".to_owned(),
+        () if others.is_empty() => "none".to_owned(),
+        () => others.join(", "),
+    };
     let mut lines = vec![
         format!(
             "WARNING: node {node} will become the only member of a NEW cluster that replaces cluster {:032x}. Other \
@@ -109,7 +113,8 @@ fn warning(survivor: &Survivor) -> Vec<String> {
             .to_owned(),
     );
     lines.push(format!(
-        "  - The old data will be kept in a new directory next to {}, or inside it if it is a mount point.",
+        "  - The old files will be kept in a new directory next to {}, or inside it if it is or has a mount point. A \
+         database that does not move with the directory will be overwritten, after an archive has been saved.",
         survivor.dir().display()
     ));
     lines
@@ -137,7 +142,13 @@ fn print_recovered(
     start: &str,
     format: Format,
 ) {
-    let Recovered { cluster, at, applied, old, .. } = recovered;
+    let Recovered { cluster, at, applied, old, archive, .. } = recovered;
+    let archive = archive.as_ref().map(|path| path.display().to_string());
+    if let Some(archive) = &archive {
+        print_error(format_args!(
+            "warning: the stores outside the directory were overwritten; their state was saved to {archive}"
+        ));
+    }
     let (cluster, index, old) = (format!("{cluster:032x}"), at.index, old.display().to_string());
     format.print(
         format_args!(
@@ -146,7 +157,7 @@ fn print_recovered(
         ),
         format_args!("{node}\t{dir}\t{cluster}\t{index}\t{old}"),
         json!({ "node": node, "dir": dir, "cluster": cluster, "index": index, "applied": applied, "old": old,
-            "salvaged": salvaged }),
+            "salvaged": salvaged, "archive": archive }),
     );
     if format == Format::Table {
         print_start(start);

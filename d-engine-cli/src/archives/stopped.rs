@@ -1,4 +1,4 @@
-//! Opens the data directory of a stopped node, and salvages it if it is damaged.
+//! Opens the data directory of a stopped node, and salvages it if it is damaged or incomplete.
 
 use std::path::Path;
 
@@ -37,7 +37,11 @@ pub(super) async fn open_stopped(
     let damage = crate::log::damage_in(dir, &options.to_backend_options()).await;
     let open = program::stores(engine, options);
     if damage.is_empty() && !dir.join("REPAIR").exists() {
-        return Survivor::open(dir, open).await.map_err(|error| refusal(&error));
+        match Survivor::open(dir, open.clone()).await {
+            // Every file is intact, but some are missing or do not fit together.
+            Err(error) if error.is_incomplete() => print_error(Remedy::strip(&error.to_string())),
+            opened => return opened.map_err(|error| refusal(&error)),
+        }
     }
     // The remedy is meant for a cluster that still has a quorum.
     damage.iter().for_each(|error| print_error(Remedy::strip(&error.to_string())));

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use d_engine::config::Engine;
 use d_engine::file::vfs::{ReadOnlyDisk, Vfs};
-use d_engine::storage::directory::copy_dir;
+use d_engine::recovery::copy_store;
 use d_engine::storage::{BackendOptions, LogStore, Remedy};
 use d_engine::{AnyBackend, AnyStorage, Error};
 
@@ -37,7 +37,7 @@ impl View {
         let copying = |error| Error::io(format!("copying {} to the temporary directory", dir.display()), error);
         let temporary = Temporary::new("copy").map_err(copying)?;
         let copy = temporary.path().join("data");
-        copy_dir(dir, &copy).map_err(copying)?;
+        copy_store(dir, &copy).map_err(copying)?;
         let mut view = match (backend.open_log)(&copy, options) {
             Ok(opened) => Self::of_engine(engine, dir, &opened).await,
             Err(error @ (Error::Io { .. } | Error::NoSpace { .. } | Error::Shortage { .. })) => return Err(error),

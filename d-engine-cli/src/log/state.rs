@@ -4,8 +4,8 @@ use std::path::Path;
 
 use d_engine::config::Engine;
 use d_engine::file::FileKvStore;
+use d_engine::recovery::copy_store;
 use d_engine::storage::BackendOptions;
-use d_engine::storage::directory::copy_dir;
 use d_engine::{AnyBackend, Error};
 
 use super::copy::name_original;
@@ -58,7 +58,7 @@ fn check_copy(backend: AnyBackend, data: &Path, temporary: &Path, options: &Back
     let temporary =
         Temporary::within(temporary, "copy").map_err(|source| Error::Shortage { doing: doing.clone(), source })?;
     let copy = temporary.path().join("data");
-    copy_dir(data, &copy).map_err(|error| Error::refused(doing, error))?;
+    copy_store(data, &copy).map_err(|error| Error::refused(doing, error))?;
     let checked = (backend.open_data)(&copy, options).and_then(|store| store.scrub(&mut ()));
     checked.map_err(|mut error| {
         name_original(&mut error, &copy, data);

@@ -15,3 +15,4 @@ pub(crate) mod restore_marker;
 pub(crate) mod seal;
 pub(crate) mod second_cluster;
 pub(crate) mod stale;
+pub(crate) mod volume;

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use d_engine_core::Result;
 use d_engine_core::command::unix_time_ms;
 
+use super::volume;
 use crate::damage::{DAMAGED, Marker, REPAIR, is_disk_full, reached, space_advice};
 use crate::data_dir::machine_name::MACHINE;
 use crate::util::fs::{free_bytes, io_error, make_dir_all, sync_dir};
@@ -40,18 +41,14 @@ pub(crate) fn prepare(dir: &Path, marker: &Marker) -> Result<PathBuf> {
 
 /// Moves those of `names` that exist, durably.
 pub(crate) fn set_aside(dir: &Path, marker: &Marker, names: &[impl AsRef<str>]) -> Result<()> {
+    names.iter().try_for_each(|name| volume::check_movable(&dir.join(name.as_ref())))?;
     let folder = prepare(dir, marker)?;
     let exists = |path: &Path| fs::symlink_metadata(path).is_ok();
     let present = names.iter().map(AsRef::as_ref).filter(|name| exists(&dir.join(name)));
     for (moved, name) in present.enumerate() {
-        let (from, mut to) = (dir.join(name), folder.join(name));
         // A repair that is repeated after a crash must not replace what its first attempt has moved.
-        let mut copy = 0;
-        while exists(&to) && !LABELS.contains(&name) {
-            copy += 1;
-            to = folder.join(format!("{name}.{copy}"));
-        }
-        fs::rename(&from, &to).map_err(io_error("setting aside", &from))?;
+        let to = if LABELS.contains(&name) { folder.join(name) } else { volume::unused(&folder.join(name)) };
+        volume::move_out(&dir.join(name), &to)?;
         if moved == 0 {
             reached("setting-aside");
         }
@@ -78,7 +75,8 @@ pub(crate) fn check_limit(config: &NodeConfig, marker: &Marker) -> Result<(), St
 
 /// Whether `dir` has room for a new snapshot and a new state next to the damaged files, judging by the size of the newest snapshot.
 pub(crate) fn has_room(dir: &Path, snapshot_bytes: u64) -> bool {
-    free_bytes(dir) > snapshot_bytes.saturating_mul(2)
+    let state = if dir.join("state").exists() { "state" } else { "kv" };
+    [state, "snapshots"].iter().all(|name| free_bytes(&volume::place_of(dir, name)) > snapshot_bytes.saturating_mul(2))
 }
 
 /// Makes the repair of `marker` wait if `error` is a lack of disk space. Returns any other error unchanged.

@@ -1,12 +1,11 @@
 //! Replaces a damaged state with an empty one, which the start then rebuilds from the node's snapshots and log.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use d_engine_core::{Error, Result};
 
-use super::quarantine;
 use super::repair_marker::read_marker;
+use super::{quarantine, volume};
 use crate::damage::{Damage, Journal, Marker, Method, Stage, read_patiently};
 use crate::error::StartupStep;
 use crate::{NodeConfig, StartupError};
@@ -64,19 +63,16 @@ pub(crate) fn begin_rebuild(dir: &Path, marker: &Marker, names: &[impl AsRef<str
 /// ```
 ///
 /// # Errors
-/// Returns the errors of `open`. Corruption is returned only if the directory cannot be renamed.
+/// Returns the errors of `open`. Corruption is returned only if the directory cannot be moved.
 pub fn open_renewed<S>(dir: &Path, open: impl Fn(&Path) -> Result<S>) -> Result<S> {
-    let damage = match open(dir) {
+    let damage = match volume::check_whole(dir).and_then(|()| open(dir)) {
         Err(damage @ Error::Corrupt { .. }) => damage,
         opened => return opened,
     };
-    let name = |copy: u64| {
-        let mut name = dir.as_os_str().to_owned();
-        name.push(if copy == 0 { ".damaged".to_owned() } else { format!(".damaged.{copy}") });
-        PathBuf::from(name)
-    };
-    let free = (0..=u64::MAX).map(name).find(|path| fs::symlink_metadata(path).is_err());
-    let Some(aside) = free.filter(|aside| fs::rename(dir, aside).is_ok()) else { return Err(damage) };
+    let aside = volume::unused(&d_engine_core::compat::with_added_extension(dir, "damaged"));
+    if volume::move_out(dir, &aside).is_err() {
+        return Err(damage);
+    }
     tracing::error!(
         error = %damage,
         kept = %aside.display(),
@@ -87,6 +83,8 @@ pub fn open_renewed<S>(dir: &Path, open: impl Fn(&Path) -> Result<S>) -> Result<
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

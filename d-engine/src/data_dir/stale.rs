@@ -3,14 +3,14 @@
 //! It is next to `kv`, or inside it if `kv` is a mount point or a symbolic link, and must therefore stay in place.
 
 use std::fs;
-use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use d_engine_core::{Error, Result};
 use d_engine_raft::StartError;
 
+use super::volume;
 use crate::StartupError;
-use crate::util::fs::{io_error, make_dir_all, parent, sync_dir};
+use crate::util::fs::{io_error, parent, sync_dir};
 
 pub(crate) const KV: &str = "kv";
 pub(crate) const STALE: &str = "kv.stale";
@@ -33,21 +33,10 @@ pub(crate) fn set_aside(dir: &Path) -> Result<()> {
         }
         return sync_dir(&kv);
     }
-    if !kv.is_symlink() {
-        match fs::rename(&kv, dir.join(STALE)) {
-            Err(error) if matches!(error.kind(), ErrorKind::ResourceBusy | ErrorKind::CrossesDevices) => {}
-            renamed => return renamed.map_err(io_error("setting aside", &kv)).and_then(|()| sync_dir(dir)),
-        }
+    if !kv.is_symlink() && volume::rename_whole(&kv, &dir.join(STALE))? {
+        return Ok(());
     }
-    let collecting = kv.join(COLLECTING);
-    make_dir_all(&collecting)?;
-    for path in contents(&kv)?.into_iter().filter(|path| *path != collecting) {
-        let to = collecting.join(path.file_name().unwrap_or_default());
-        fs::rename(&path, to).map_err(io_error("setting aside", &path))?;
-    }
-    sync_dir(&collecting)?;
-    fs::rename(&collecting, kv.join(STALE)).map_err(io_error("renaming", &collecting))?;
-    sync_dir(&kv)
+    volume::gather(&kv, contents(&kv)?, &kv.join(COLLECTING), &kv.join(STALE))
 }
 
 /// Deletes the stale data durably, if there is any.
@@ -59,12 +48,8 @@ pub(crate) fn remove(dir: &Path) -> Result<()> {
 
 /// Lists what belongs to the store in one of its directories, which may not exist.
 pub(crate) fn contents(dir: &Path) -> Result<Vec<PathBuf>> {
-    let listed = fs::read_dir(dir).and_then(|entries| entries.map(|it| Ok(it?.path())).collect::<io::Result<Vec<_>>>());
-    let mut paths = match listed {
-        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-        listed => listed.map_err(io_error("listing", dir))?,
-    };
-    paths.retain(|path| !path.ends_with(STALE) && !path.ends_with("lost+found"));
+    let mut paths = volume::contents(dir)?;
+    paths.retain(|path| !path.ends_with(STALE));
     Ok(paths)
 }
 

@@ -265,6 +265,7 @@ impl Parts {
         kv: &Path,
         options: &BackendOptions,
     ) -> Result<(Arc<dyn KvStore>, OpenDirectory), Error> {
+        crate::data_dir::volume::check_whole(kv)?;
         let open = || open_and_hold(kv, |kv| (backend.open_data)(kv, options));
         // A log that can lose entries is no more reliable than the data.
         let storage = self.storage.as_ref().filter(|it| backend.rebuilds_data_after_crash && it.survives_power_loss);

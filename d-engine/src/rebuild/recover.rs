@@ -12,21 +12,23 @@ use std::sync::Arc;
 
 use d_engine_api::{PartNames, SnapshotSource};
 use d_engine_core::{
-    Error, HardState, Identity, LogId, LogStore, Member, MemberKind, Membership, MetaStore, SnapshotMetadata,
-    StateMachine,
+    Error, HardState, Identity, LogId, LogStore, Member, MemberKind, Membership, MetaStore, StateMachine,
 };
+use d_engine_raft::{Restored, StartError};
 use tokio::runtime::Handle;
 
 use super::replace::{self, Replacement};
-use super::replay::{Replayer, snapshot_of, write_snapshot};
+use super::replay::{Replayer, export, snapshot_of};
 use super::scratch::Scratch;
-use super::{Making, NodeStores, OpenStores, RebuildError, Revisions, blocking};
+use super::{Making, NodeStores, OpenStores, Position, RebuildError, Revisions, abandon, blocking};
+use crate::data_dir::machine_name;
 use crate::data_dir::restore_marker::{self, REPLACED, RESTORING};
 use crate::error::StartupStep;
 use crate::lifecycle::recovery::{Stores, boot, recover};
-use crate::snapshots::store::{Configuration, settle_data};
+use crate::snapshots::archive::{SaveOptions, save};
+use crate::snapshots::store::Configuration;
 use crate::util::clock::{BootClock, Clock as _};
-use crate::util::fs::{FileLock, create_dir, io_error};
+use crate::util::fs::FileLock;
 use crate::{NodeConfig, NodeId, StartupError};
 pub use salvage::{SalvageOptions, Salvaged};
 
@@ -52,6 +54,9 @@ pub struct Survivor {
     /// The configuration as of what is applied, if anything is.
     applied_configuration: Option<Arc<Configuration>>,
     last: LogId,
+    is_membership_lost: bool,
+    /// The name of the archive that was saved before stores were overwritten.
+    archive: Option<String>,
     access_off: bool,
     revisions: Revisions,
     /// After a salvage: its report, the directory that the stores above are in, and the lock on the original. Dropped last.
@@ -72,13 +77,16 @@ pub struct Recovered {
     pub old: PathBuf,
     /// What was done with the revisions.
     pub revisions: Revisions,
+    /// Set if stores at a fixed location were overwritten, so that [`old`](Recovered::old) lacks their data: the archive that was saved
+    /// first.
+    pub archive: Option<PathBuf>,
 }
 
 impl Survivor {
     /// Opens the data directory of a stopped node, calling `open` to open its stores.
     ///
     /// This performs the same crash recovery as a normal start: it resumes an interrupted snapshot installation and truncates a torn write
-    /// at the end of the log. It does not apply any entries.
+    /// at the end of the log. It does not apply any entries, and needs no snapshot if the state and the log are intact.
     ///
     /// # Errors
     /// Fails if the directory is in use by a running node, is marked as diverged, or does not belong to a cluster. If it is
@@ -114,7 +122,12 @@ impl Survivor {
         Ok(dir)
     }
 
-    fn look(dir: PathBuf, open: Arc<OpenStores>, stores: NodeStores, runtime: &Handle) -> Result<Self, RebuildError> {
+    fn look(
+        dir: PathBuf,
+        open: Arc<OpenStores>,
+        mut stores: NodeStores,
+        runtime: &Handle,
+    ) -> Result<Self, RebuildError> {
         let NodeStores { log, meta, machine, is_volatile } = &stores;
         if *is_volatile {
             return Err(not_recoverable(&dir, "its storage engine is not persistent".to_owned()));
@@ -123,14 +136,34 @@ impl Survivor {
             meta.load_hard_state().map_err(RebuildError::storage(StartupStep::ReadingHardState.phrase()))?;
         let identity = hard_state.and_then(|state| state.identity).filter(|identity| identity.formed);
         let (Some(HardState { term, .. }), Some(identity)) = (hard_state, identity) else {
+            // Entries or a state without a hard state show that files are missing.
+            if hard_state.is_none() {
+                let log = runtime.block_on(log.summary()).map_err(StartupStep::ReadingLog.failed())?;
+                let restored = Restored { log, last_applied: machine.last_applied(), ..Restored::default() };
+                restored.check(&NodeConfig::default().raft_config()).map_err(StartupError::from)?;
+            }
             return Err(not_recoverable(&dir, "the directory does not belong to a cluster".to_owned()));
         };
         let parts = Stores { log: &**log, meta: &**meta, machine: &**machine, is_volatile: false };
-        let recovered = recover(&NodeConfig::new(identity.node, &dir), parts, &BootClock, runtime)?;
-        let membership = recovered.core.status(BootClock.now()).membership;
-        let (applied, applied_configuration) = (machine.last_applied(), recovered.applied.configuration.clone());
-        let names = recovered.names.clone();
-        drop(recovered);
+        let config = NodeConfig::new(identity.node, &dir);
+        let (membership, applied_configuration, names) = match recover(&config, parts, &BootClock, runtime) {
+            Ok(recovered) => {
+                let membership = recovered.core.status(BootClock.now()).membership;
+                (Some(membership), recovered.applied.configuration, recovered.names)
+            }
+            Err(StartupError::Directory(StartError::SnapshotLost { .. } | StartError::NoMembership)) => {
+                // The failure has stopped the state machine, which can be started only once.
+                drop(stores);
+                stores = open(&dir).map_err(StartupStep::OpeningDirectory.failed())?;
+                stores.machine.start().map_err(StartupStep::StartingMachine.failed())?;
+                let (membership, configuration) = without_snapshot(&config, &stores, hard_state, runtime)?;
+                (membership, Some(Arc::new(configuration)), machine_name::of(&dir, &*stores.machine)?)
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let is_membership_lost = membership.is_none();
+        let membership = membership.unwrap_or_else(|| salvage::unknown(Some(identity)));
+        let (log, applied) = (&stores.log, stores.machine.last_applied());
         let index = log.last_index();
         let last = match runtime.block_on(log.entry(index)) {
             Ok(Some(entry)) => entry.id(),
@@ -157,6 +190,8 @@ impl Survivor {
             applied,
             applied_configuration,
             last,
+            is_membership_lost,
+            archive: None,
             access_off,
             revisions: Revisions::Keep,
             salvaged: None,
@@ -191,6 +226,11 @@ impl Survivor {
     /// Returns the latest membership of the old cluster in this node's log.
     pub fn membership(&self) -> &Membership {
         &self.membership
+    }
+
+    /// Returns whether no copy of the membership is left, so that [`membership`](Survivor::membership) lists at most this node.
+    pub fn is_membership_lost(&self) -> bool {
+        self.is_membership_lost
     }
 
     /// Returns the last entry that the node applied. All entries up to this one were committed, unless they were
@@ -239,6 +279,9 @@ impl Survivor {
     /// directory cannot be renamed, for example because it is a mount point, its old contents are kept in a subdirectory instead. The new
     /// directory is durable when this returns.
     ///
+    /// If `open` returns the node's own stores for a new directory too, they are overwritten after an [archive](Recovered::archive) has been
+    /// saved. Stores with any other data are refused.
+    ///
     /// **This can lose data.** Writes that the old cluster acknowledged but this node never received are lost. Writes that this node
     /// received but that were never committed become part of the state. The new cluster rejects nodes of the old one, which must rejoin
     /// with empty data directories.
@@ -267,18 +310,27 @@ impl Survivor {
         let replacement = Replacement::begin(&self.dir, cluster)?;
         let made = replacement.made().to_path_buf();
         let filled = self.fill(&made, &membership).and_then(|at| {
+            replacement.check()?;
             restore_marker::clear(&made, RESTORING)?;
             Ok(at)
         });
-        let at = filled.map_err(|error| {
-            if let Err(error) = fs::remove_dir_all(&made) {
-                tracing::warn!(dir = %made.display(), %error, "failed to remove an incomplete directory");
+        let at = filled.map_err(|source| {
+            abandon(&made, false);
+            match &self.archive {
+                Some(name) => RebuildError::Overwritten { archive: self.dir.join(name).display().to_string(), source },
+                None => RebuildError::storage("creating the new cluster's directory")(source),
             }
-            RebuildError::storage("creating the new cluster's directory")(error)
         })?;
         let (revisions, applied) = (self.revisions, self.entries_from_log());
+        let (dir, open, archive) = (self.dir.clone(), Arc::clone(&self.open), self.archive.take());
         self.retire(cluster).map_err(RebuildError::storage("marking the old directory"))?;
-        Ok(Recovered { cluster, at, applied, old: replacement.finish()?, revisions })
+        let old = replacement.finish()?;
+        verify(&dir, &*open, cluster).map_err(|source| RebuildError::Unverified {
+            dir: dir.display().to_string(),
+            old: old.display().to_string(),
+            source,
+        })?;
+        Ok(Recovered { cluster, at, applied, archive: archive.map(|name| old.join(name)), old, revisions })
     }
 
     fn entries_from_log(&self) -> u64 {
@@ -288,24 +340,31 @@ impl Survivor {
     /// Builds the new directory; gives the last entry of its state.
     fn fill(&mut self, dir: &Path, membership: &Membership) -> Result<LogId, Error> {
         let runtime = &self.runtime.clone();
-        let stores = (self.open)(dir)?;
+        let stores = NodeStores::open_checked(dir, &*self.open, |found| self.may_overwrite(found))?;
+        let found = stores.position()?;
         let making = Making { dir, stores, node: self.identity.node, membership, runtime };
-        let machine = Arc::clone(&making.stores.machine);
-        machine.start()?;
+        let (machine, snapshots) = (Arc::clone(&making.stores.machine), making.snapshots()?);
+        if found.applied > 0 {
+            self.save_archive(self.snapshot()?, membership.cluster)?;
+        }
         machine.set_cluster(membership.cluster);
         if self.applied.index > 0 {
-            let handover = dir.join("handover");
-            create_dir(&handover).map_err(io_error("creating", &handover))?;
-            self.hand_over(&handover, membership, &*machine)?;
-            fs::remove_dir_all(&handover).map_err(io_error("removing", &handover))?;
+            self.hand_over(&snapshots.begin_build()?, membership, &*machine)?;
         }
         self.apply_rest(Arc::clone(&machine))?;
+        if found != Position::default() && self.archive.is_none() && machine.last_applied().index > 0 {
+            // Only the log is about to be overwritten, so the archive includes its entries.
+            let (place, names) = (snapshots.begin_build()?, self.names.clone());
+            self.save_archive(
+                snapshot_of(&*machine, runtime, &self.membership, place, self.node(), names)?,
+                membership.cluster,
+            )?;
+        }
         making.adjust(self.access_off, self.revisions)?;
         let at = machine.last_applied();
         if at.index == 0 {
             return Err(Error::invalid("nothing was ever written to this cluster; bootstrap a new cluster instead"));
         }
-        let snapshots = making.snapshots()?;
         let build = snapshots.begin_build()?;
         let sum = runtime.block_on(machine.generate_snapshot_data(build, at))?;
         making.keep(&snapshots, at, sum)?;
@@ -314,13 +373,26 @@ impl Survivor {
         Ok(at)
     }
 
+    /// Whether each store of the new directory is empty or is this node's own, as happens if its location is fixed.
+    fn may_overwrite(&self, found: Position) -> bool {
+        let is_own = found.hard_state.is_none_or(|state| state.identity == Some(self.identity))
+            && [0, self.last.index].contains(&found.last_index)
+            && [0, self.applied.index].contains(&found.applied);
+        found == Position::default() || is_own && self.salvaged.is_none()
+    }
+
+    /// Saves an archive in the old directory.
+    fn save_archive(&mut self, snapshot: Box<dyn SnapshotSource>, cluster: u128) -> Result<(), Error> {
+        let name = format!("before-recovery-{:08x}.archive", cluster >> 96);
+        self.runtime.block_on(save(snapshot, self.dir.join(&name), SaveOptions::default(), |_, _| {}))?;
+        self.archive = Some(name);
+        Ok(())
+    }
+
     /// Moves the applied state to another state machine. The old one is closed first, so that only one state is in memory.
     fn hand_over(&mut self, dir: &Path, membership: &Membership, to: &dyn StateMachine) -> Result<(), Error> {
-        let sum = write_snapshot(self.machine(), &self.runtime, dir)?;
+        let (metadata, path) = export(self.machine(), &self.runtime, membership, dir)?;
         self.close_machine()?;
-        let path = settle_data(dir)?;
-        let size = fs::metadata(&path).map_err(io_error("reading", &path))?.len();
-        let metadata = SnapshotMetadata::new(self.applied, membership.clone(), sum, size);
         self.runtime.block_on(to.apply_snapshot_from_file(&metadata, path))
     }
 
@@ -363,6 +435,37 @@ impl std::fmt::Debug for Survivor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Survivor({}, node {}, last entry {})", self.dir.display(), self.identity.node, self.last)
     }
+}
+
+/// Checks that the state and the log fit together although the snapshot is gone. Returns the log's latest membership, if it has one,
+/// and the configuration for the applied state.
+fn without_snapshot(
+    config: &NodeConfig,
+    stores: &NodeStores,
+    hard_state: Option<HardState>,
+    runtime: &Handle,
+) -> Result<(Option<Membership>, Configuration), StartupError> {
+    let log = runtime.block_on(stores.log.summary()).map_err(StartupStep::ReadingLog.failed())?;
+    let (last_applied, latest) = (stores.machine.last_applied(), log.memberships.last().map(|(_, it)| it.clone()));
+    let known = log.memberships.iter().rfind(|(index, _)| *index <= last_applied.index).or(log.memberships.first());
+    let membership =
+        known.map_or_else(|| salvage::unknown(hard_state.and_then(|it| it.identity)), |(_, it)| it.clone());
+    let snapshot = Some((log.purged, membership.clone()));
+    Restored { hard_state, log, last_applied, snapshot }.check(&config.raft_config())?;
+    Ok((latest, Configuration { index: last_applied.index, membership }))
+}
+
+/// Reopens a recovered directory, because stores that are named after their path have not moved with it.
+fn verify(dir: &Path, open: &OpenStores, cluster: u128) -> Result<(), Error> {
+    let stores = open(dir)?;
+    let in_log = stores.meta.load_hard_state()?.and_then(|state| state.identity).map(|identity| identity.cluster);
+    if in_log == Some(cluster) && stores.machine.recorded_cluster()?.is_none_or(|in_state| in_state == cluster) {
+        return Ok(());
+    }
+    Err(Error::backend(format!(
+        "the stores do not belong to the new cluster {cluster:032x}; a backend must not derive their location from the path \
+         of their directory"
+    )))
 }
 
 fn not_recoverable(dir: &Path, why: String) -> RebuildError {

@@ -1,8 +1,8 @@
 //! Replaces a data directory with a recovered one, and keeps the old data.
 //!
-//! Where possible, the new directory is built next to the old one, and the two are exchanged atomically. A mount point cannot be renamed,
-//! so there the contents are moved instead. The marker `REPLACED` keeps nodes out meanwhile, and the name of the subdirectory with the new
-//! data tells the next recovery how to continue:
+//! Where possible, the new directory is built next to the old one, and the two are exchanged atomically. If the directory is a mount point
+//! or has [volumes](volume), its contents are moved instead. The marker `REPLACED` keeps nodes out meanwhile, and the name of the
+//! subdirectory with the new data tells the next recovery how to continue:
 //!
 //! | Subdirectory | State |
 //! |---|---|
@@ -10,15 +10,18 @@
 //! | `.recovered-ID` | It is complete, and the old data is being moved to `.replaced-ID` |
 //! | `.installing-ID` | The old data has been moved, and the new data is being moved up |
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use d_engine_core::Error;
 
 use super::{RebuildError, abandon, claim};
 use crate::data_dir::restore_marker::{self, REPLACED, RESTORING};
+use crate::data_dir::volume::{self, STORES};
 use crate::util::fs::{FileLock, exchange, io_error, lock, make_dir_all, parent, rename_new, sync_dir, sync_file};
+use crate::util::os::is_mount_point;
 
 const RECOVERING: &str = ".recovering-";
 const RECOVERED: &str = ".recovered-";
@@ -46,8 +49,11 @@ impl Replacement {
         let id = format!("{:08x}", cluster >> 96);
         let (mut made, outside) = (inside(dir, RECOVERING, &id), next_to(dir, RECOVERING, &id));
         claim(&made)?;
-        // This fails if `dir` is a mount point, or its parent is read-only.
-        if fs::rename(&made, &outside).is_ok() {
+        let staged = STORES.iter().try_for_each(|name| volume::stage(&dir.join(name), &made.join(name)));
+        staged.inspect_err(|_| abandon(&made, false)).map_err(failed())?;
+        let has_volumes = STORES.iter().any(|name| made.join(name).exists());
+        // The rename fails if `dir` is a mount point, or its parent is read-only.
+        if !has_volumes && fs::rename(&made, &outside).is_ok() {
             made = outside;
             sync_dir(parent(dir)).map_err(failed())?;
         }
@@ -56,6 +62,19 @@ impl Replacement {
 
     pub(super) fn made(&self) -> &Path {
         &self.made
+    }
+
+    /// Refuses new data whose place is taken by a mount that holds none of the node's stores.
+    pub(super) fn check(&self) -> Result<(), Error> {
+        let others = names(&self.made)?.into_iter().filter(|name| !is_store(name));
+        match others.map(|name| self.dir.join(name)).find(|path| is_mount_point(path)) {
+            Some(path) if self.made.starts_with(&self.dir) => Err(Error::unsupported(format!(
+                "{} is a mount point, but only {} can be volumes",
+                path.display(),
+                STORES.join(", ")
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// Puts the new data in place, durably, and returns where the old data is. The old directory must be marked as replaced.
@@ -96,26 +115,38 @@ pub(super) fn resume(dir: &Path) -> Result<(), Error> {
 fn move_contents(dir: &Path, id: &str) -> Result<(), Error> {
     let [recovered, installing, old] = [RECOVERED, INSTALLING, OLD].map(|prefix| inside(dir, prefix, id));
     if recovered.exists() {
+        STORES.iter().try_for_each(|name| volume::check_staged(&recovered.join(name), &dir.join(name)))?;
         sync_dir(dir)?;
         make_dir_all(&old)?;
         for name in [REPLACED, ENGINE].into_iter().filter(|name| dir.join(name).exists()) {
             fs::copy(dir.join(name), old.join(name)).map_err(io_error("writing", &old.join(name)))?;
             sync_file(&old.join(name))?;
         }
-        move_entries(dir, &old, |name| {
+        move_out(dir, &old, |name| {
             [REPLACED, ENGINE, "lost+found"].contains(&name) || name.starts_with(RECOVERED) || name.starts_with(OLD)
         })?;
         rename_new(&recovered, &installing)?;
     }
-    move_entries(&installing, dir, |_| false)?;
+    for name in names(&installing)? {
+        volume::move_in(&installing.join(&name), &dir.join(&name))?;
+    }
     fs::remove_dir(&installing).map_err(io_error("removing", &installing))?;
     restore_marker::clear(dir, REPLACED)
 }
 
 /// Moves everything in `from` to `to`, durably, except the names that stay.
-fn move_entries(from: &Path, to: &Path, stays: impl Fn(&str) -> bool) -> Result<(), Error> {
+fn move_out(from: &Path, to: &Path, stays: impl Fn(&str) -> bool) -> Result<(), Error> {
     for name in names(from)?.into_iter().filter(|name| !stays(&name.to_string_lossy())) {
-        fs::rename(from.join(&name), to.join(&name)).map_err(io_error("moving", &from.join(&name)))?;
+        let (entry, kept) = (from.join(&name), to.join(&name));
+        if is_store(&name) {
+            volume::move_out(&entry, &kept)?;
+            continue;
+        }
+        match fs::rename(&entry, kept) {
+            // Something else is mounted there, such as certificates or a configuration file.
+            Err(error) if error.kind() == ErrorKind::ResourceBusy => {}
+            renamed => renamed.map_err(io_error("moving", &entry))?,
+        }
     }
     sync_dir(to)?;
     sync_dir(from)
@@ -131,6 +162,10 @@ fn remove_half_made(prefix: &Path) {
             abandon(&dir.join(name), false);
         }
     }
+}
+
+fn is_store(name: &OsStr) -> bool {
+    STORES.iter().any(|store| name == *store)
 }
 
 fn names(dir: &Path) -> Result<Vec<OsString>, Error> {

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use d_engine_api::{PartNames, SnapshotSource};
 use d_engine_core::{
-    Entry, EntryKind, Error, LogId, Membership, SnapshotChecksum, StateDigest, StateMachine, UNNAMED_MACHINE,
+    Entry, EntryKind, Error, LogId, Membership, SnapshotChecksum, SnapshotMetadata, StateDigest, StateMachine,
+    UNNAMED_MACHINE,
 };
 use futures_util::future::try_join;
 use futures_util::{Stream, StreamExt as _};
@@ -15,9 +16,10 @@ use tokio::runtime::Handle;
 use super::scratch::Scratch;
 use super::{NodeStores, RebuildError, blocking};
 use crate::NodeId;
+use crate::apply::last_applied::apply_and_advance;
 use crate::data_dir::machine_name;
 use crate::snapshots::archive::{Archive, ArchiveHead, SaveOptions, check_place, save};
-use crate::snapshots::store::{Configuration, SnapshotStore};
+use crate::snapshots::store::{Configuration, SnapshotStore, settle_data};
 use crate::transport::snapshots::source;
 use crate::util::fs::{create, io_error, parent};
 
@@ -32,7 +34,7 @@ use crate::util::fs::{create, io_error, parent};
 ///
 /// # Errors
 /// Fails if `out` exists, if the stream yields an error, if an entry is missing or belongs to another history, if a different state machine
-/// wrote the archive, or on an I/O error. Nothing is left at `out` then.
+/// wrote the archive, if `open` returns stores that hold data, or on an I/O error. Nothing is left at `out` then.
 ///
 /// # Cancel safety
 /// Dropping the future never leaves a partial archive at `out`.
@@ -103,8 +105,7 @@ impl Loaded {
         check_level(&head.metadata.membership).map_err(failed)?;
         let scratch = Scratch::create(parent(out)).map_err(failed)?;
         let dir = scratch.subdirectory("node").map_err(failed)?;
-        let stores = open(&dir).map_err(failed)?;
-        stores.machine.start().map_err(failed)?;
+        let stores = NodeStores::open_new(&dir, open).map_err(failed)?;
         let names = machine_name::of(&dir, &*stores.machine)?;
         let other_machine = |base: &Archive, found: &str| RebuildError::OtherMachine {
             archive: base.path().display().to_string(),
@@ -184,10 +185,7 @@ impl Replayer {
                 }
             }
         }
-        if !commands.is_empty() {
-            self.runtime.block_on(self.machine.apply(commands))?;
-        }
-        Ok(())
+        self.runtime.block_on(apply_and_advance(&*self.machine, commands))
     }
 
     fn check_follows(&self, entry: &Entry) -> Result<(), Error> {
@@ -249,12 +247,21 @@ pub(super) fn snapshot_of(
     Ok(source(node, names, &record, file, u64::MAX))
 }
 
-/// Writes the current state into `dir`.
-pub(super) fn write_snapshot(
+/// Writes the current state into `dir`, and returns what another state machine needs to install it.
+pub(super) fn export(
     machine: &dyn StateMachine,
     runtime: &Handle,
+    membership: &Membership,
     dir: &Path,
-) -> Result<SnapshotChecksum, Error> {
+) -> Result<(SnapshotMetadata, PathBuf), Error> {
+    let sum = write_snapshot(machine, runtime, dir)?;
+    let path = settle_data(dir)?;
+    let size = std::fs::metadata(&path).map_err(io_error("reading", &path))?.len();
+    Ok((SnapshotMetadata::new(machine.last_applied(), membership.clone(), sum, size), path))
+}
+
+/// Writes the current state into `dir`.
+fn write_snapshot(machine: &dyn StateMachine, runtime: &Handle, dir: &Path) -> Result<SnapshotChecksum, Error> {
     match machine.begin_snapshot()? {
         Some(view) => view.write(dir),
         None => runtime.block_on(machine.generate_snapshot_data(dir.to_path_buf(), machine.last_applied())),

@@ -130,8 +130,8 @@ impl Restore {
 
 /// Restores an archive into `dir`, creating the data directory of one node of a new cluster.
 ///
-/// `dir` must be empty or not exist. `open` must open the same kind of stores that the node will later be started with. Restore each of the
-/// other members with a separate call. The directory is durable when this returns.
+/// `dir` must not exist, or be empty except for empty volumes. `open` must open empty stores of the kind that the node will later be started
+/// with. Restore each of the other members with a separate call. The directory is durable when this returns.
 ///
 /// # Errors
 /// Fails if the request, the archive or the directory is invalid, if a different state machine wrote the archive, or on an I/O error. The
@@ -158,7 +158,7 @@ pub async fn restore(
         let has_existed = dir.exists();
         claim(&dir)?;
         let membership = request.membership(&archive);
-        let made = open(&dir).map_err(failed).and_then(|stores| {
+        let made = NodeStores::open_new(&dir, open).map_err(failed).and_then(|stores| {
             let making = Making { dir: &dir, stores, node: request.node, membership: &membership, runtime: &runtime };
             fill(making, archive, &request)
         });
@@ -178,7 +178,6 @@ fn fill(making: Making<'_>, mut archive: Archive, request: &Restore) -> Result<N
     if making.stores.is_volatile {
         return Err(failed(Error::invalid("cannot restore into a storage engine that is not persistent")));
     }
-    machine.start().map_err(failed)?;
     machine.set_cluster(making.membership.cluster);
     let names = machine_name::of(making.dir, &**machine)?;
     let found = match archive.head().names.clone() {

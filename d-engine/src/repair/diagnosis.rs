@@ -9,7 +9,7 @@ use crate::damage::{Damage, is_damage};
 use crate::error::StartupStep;
 
 /// Returns the damage that `error` proves.
-pub(super) fn of(error: &StartupError) -> Option<Damage> {
+pub(crate) fn of(error: &StartupError) -> Option<Damage> {
     const SNAPSHOT: Damage = Damage::Log { through: 0 };
     match error {
         StartupError::Storage { source, .. } if is_damage(source) => match error.step()? {

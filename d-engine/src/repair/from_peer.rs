@@ -3,7 +3,6 @@
 //! A snapshot holds only committed entries, and a purge keeps the entries that follow it. So the replica loses nothing that it has
 //! acknowledged, and may go on voting.
 
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,11 +18,12 @@ use crate::backend::Storage;
 use crate::damage::origin::OriginFile;
 use crate::damage::{Damage, Journal, Method, Stage, reached, space_advice, unless_panic};
 use crate::data_dir::identity_file::check_cluster;
+use crate::data_dir::volume;
 use crate::error::{StartupStep, blocking};
 use crate::open::Parts;
 use crate::snapshots::store::{Record, SnapshotStore};
 use crate::transport::others::{Other, Others};
-use crate::util::fs::{free_bytes, io_error, sync_dir};
+use crate::util::fs::free_bytes;
 use crate::{NodeConfig, StartupError};
 
 /// The snapshot store that receives a peer's snapshot, and then takes the place of `snapshots`.
@@ -169,6 +169,7 @@ impl Repair<'_> {
         let (from, membership) = (peer.status().node, metadata.membership.clone());
         let (store, turn) = self
             .on_disk(move |dir, _| {
+                volume::stage(&dir.join("snapshots"), &dir.join(INCOMING))?;
                 let store = SnapshotStore::open(&dir.join(INCOMING), 1, cluster)?;
                 let (turn, _) = store.begin_receiving(Record { metadata, digest })?;
                 Ok((Arc::new(store), turn))
@@ -201,7 +202,7 @@ impl Repair<'_> {
         let deadline = self.deadline().max(Instant::now() + cost * COST_FACTOR);
         let advice = space_advice(&self.config.node.data_dir);
         let why = format!("the disk has no room for a peer's snapshot of {} MiB. {advice}", bytes.div_ceil(1 << 20));
-        while self.on_disk(|dir, _| Ok(free_bytes(dir))).await? < bytes {
+        while self.on_disk(|dir, _| Ok(free_bytes(&volume::place_of(dir, "snapshots")))).await? < bytes {
             self.pause(deadline, &why).await?;
         }
         Ok(())
@@ -223,10 +224,12 @@ impl Repair<'_> {
     pub(super) async fn replace_snapshots(&self, mut names: Vec<String>) -> Result<(), StartupError> {
         names.push("snapshots".to_owned());
         self.on_disk(move |dir, marker| {
-            quarantine::set_aside(dir, marker, &names)?;
             let incoming = dir.join(INCOMING);
-            fs::rename(&incoming, dir.join("snapshots")).map_err(io_error("renaming", &incoming))?;
-            sync_dir(dir)
+            // It is empty if a crash has followed the move of the peer's snapshot.
+            if !volume::contents(&incoming)?.is_empty() {
+                quarantine::set_aside(dir, marker, &names)?;
+            }
+            volume::move_in(&incoming, &dir.join("snapshots"))
         })
         .await
     }
@@ -243,7 +246,6 @@ fn cluster_of_unopened(dir: &Path) -> u128 {
 }
 
 /// Removes an unfinished download.
-fn remove_incoming(dir: &Path) -> Result<(), Error> {
-    let incoming = dir.join(INCOMING);
-    if incoming.exists() { fs::remove_dir_all(&incoming).map_err(io_error("removing", &incoming)) } else { Ok(()) }
+pub(super) fn remove_incoming(dir: &Path) -> Result<(), Error> {
+    volume::discard(&dir.join(INCOMING))
 }

@@ -14,7 +14,7 @@
 mod attempts;
 #[cfg(feature = "server")]
 mod bootstrap_probe;
-mod diagnosis;
+pub(crate) mod diagnosis;
 mod from_peer;
 mod labels;
 #[cfg(feature = "server")]
@@ -267,7 +267,7 @@ pub(crate) async fn mark_emptied(dir: OpenDirectory, config: &NodeConfig, others
 fn is_due(dir: &Path, marker: &Marker) -> bool {
     match marker.stage {
         Stage::Found(_) | Stage::SettingAside => true,
-        Stage::Installing => dir.join(INCOMING).exists(),
+        Stage::Installing => dir.join(INCOMING).symlink_metadata().is_ok(),
         Stage::Rebuilding | Stage::Rejoining => false,
     }
 }
@@ -405,11 +405,12 @@ impl<'a> Repair<'a> {
 
     /// Leaves a directory without stores, which only joins a cluster and never founds one.
     async fn set_stores_aside(&mut self, mut names: Vec<String>) -> Result<(), StartupError> {
-        names.splice(0..0, ["log", "snapshots", INCOMING, MACHINE, crate::damage::origin::ORIGIN].map(str::to_owned));
+        names.splice(0..0, ["log", "snapshots", MACHINE, crate::damage::origin::ORIGIN].map(str::to_owned));
         // An intact label stays, so that the new stores use the same engine.
         if labels::is_engine_garbled(&self.config.node.data_dir) {
             names.push(crate::data_dir::engine_name::ENGINE.to_owned());
         }
+        self.on_disk(|dir, _| from_peer::remove_incoming(dir)).await?;
         self.on_disk(move |dir, marker| quarantine::set_aside(dir, marker, &names)).await?;
         self.enter(Stage::Rejoining).await
     }

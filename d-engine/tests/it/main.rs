@@ -20,6 +20,7 @@ mod credentials;
 mod custom_commands;
 mod cut_off;
 mod damaged_tail;
+mod external_stores;
 mod failing_storage;
 mod full_disks;
 mod identity;
@@ -51,6 +52,8 @@ mod slow_disks;
 mod slow_links;
 mod snapshots;
 mod store_limits;
+#[cfg(unix)]
+mod store_volumes;
 mod support;
 mod testing_cluster;
 mod three_nodes_grpc;

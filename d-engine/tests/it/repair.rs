@@ -176,6 +176,30 @@ async fn a_replica_with_an_intact_log_keeps_its_incarnation_and_needs_no_quorum(
     shut_down(nodes).await;
 }
 
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread")]
+async fn every_repair_leaves_the_stores_on_their_volumes() {
+    let (three, mut expected) = (Three::new(), Vec::new());
+    let dir = three.dir(3);
+    crate::store_volumes::attach(&dir);
+    let mut nodes = three.start_all().await;
+    nodes[2].snapshot().await.unwrap();
+    for (store, method) in [("kv", "rebuild"), ("snapshots", "snapshot"), ("log", "rejoin")] {
+        stop_last(&mut nodes).await;
+        if method == "snapshot" {
+            mark(&dir, "diverged")
+        } else {
+            damage(&dir.join(store))
+        }
+        expected.push(method);
+        nodes.push(three.start(3).await);
+        repaired(&nodes[2], &expected).await;
+        assert!(is_set_aside(&dir, store));
+        crate::store_volumes::assert_attached(&dir);
+    }
+    shut_down(nodes).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_peers_are_compared_before_one_of_them_is_copied() {
     let three = Three::new();

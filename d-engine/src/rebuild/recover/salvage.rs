@@ -1,7 +1,8 @@
 //! The last resort: the newest consistent state in a damaged data directory.
 //!
 //! The state starts from the stored state or the newest intact snapshot, and continues with the log up to its first gap. Opening a store
-//! may write to it, so only copies in a working directory are opened.
+//! may write to it, so only copies in a working directory are opened. A copy is only read, because it may refer to the same database
+//! as the original.
 
 use std::fs;
 use std::io;
@@ -13,12 +14,15 @@ use d_engine_core::{Entry, EntryKind, Error, HardState, Identity, LogId, Member,
 use tokio::runtime::Handle;
 
 use super::{CHUNK_BYTES, Survivor, not_recoverable};
+use crate::apply::last_applied::apply_and_advance;
 use crate::backend::has_sled_log;
 use crate::damage::{Marker, Stage, is_damage, unless_panic};
 use crate::data_dir::machine_name;
 use crate::data_dir::seal::{SEAL, is_sealed};
 use crate::data_dir::stale::{self, KV, STALE};
+use crate::data_dir::volume;
 use crate::lifecycle::belonging::claim_state;
+use crate::rebuild::replay::export;
 use crate::rebuild::scratch::Scratch;
 use crate::rebuild::{NodeStores, OpenStores, RebuildError, Revisions, blocking};
 use crate::snapshots::store::check::{stored, verify};
@@ -120,7 +124,7 @@ impl Salvage {
         let hard_state = log.hard_state();
         let identity = hard_state.and_then(|state| state.identity).filter(|identity| identity.formed);
         let cluster = identity.map_or(0, |identity| identity.cluster);
-        let (stores, dir) = self.state(cluster).map_err(failed)?;
+        let (stores, dir) = self.state(identity).map_err(failed)?;
         let names = machine_name::of(&dir, &*stores.machine)?;
         // A name that is not text is damaged, and proves nothing.
         if let Err(error @ crate::StartupError::OtherMachine { .. }) = machine_name::check(&self.dir, &names) {
@@ -142,9 +146,7 @@ impl Salvage {
         {
             memberships.extend(entries.iter().filter_map(membership_in));
             entries.retain(|entry| entry.kind == EntryKind::Command);
-            if !entries.is_empty() {
-                self.runtime.block_on(machine.apply(entries)).map_err(failed)?;
-            }
+            self.runtime.block_on(apply_and_advance(&*machine, entries)).map_err(failed)?;
         }
         memberships.extend(log.memberships(base.index));
         let known = if is_same_history { log.last_index() } else { 0 };
@@ -156,6 +158,7 @@ impl Salvage {
             return Err(not_recoverable(&self.dir, why.to_owned()));
         }
 
+        let is_membership_lost = memberships.is_empty();
         memberships.sort_by_key(|(index, _)| *index);
         let before = memberships.iter().rev().find(|(index, _)| *index <= applied.index);
         let mut membership =
@@ -190,6 +193,8 @@ impl Salvage {
             applied,
             applied_configuration: Some(Arc::new(configuration)),
             last: applied,
+            is_membership_lost,
+            archive: None,
             access_off: false,
             revisions: Revisions::Keep,
             salvaged: Some((salvaged, self.scratch, lock)),
@@ -209,8 +214,8 @@ impl Salvage {
         Ok(opened.map_or(Log::Unreadable, |(stores, _)| Log::Store(stores, self.runtime.clone())))
     }
 
-    /// Opens a copy of the stored state if all of it is readable and belongs to `cluster`, and an empty state machine otherwise.
-    fn state(&self, cluster: u128) -> Result<(NodeStores, PathBuf), Error> {
+    /// Opens new stores, and loads the stored state into them if all of it is readable and belongs to the cluster of `identity`.
+    fn state(&self, identity: Option<Identity>) -> Result<(NodeStores, PathBuf), Error> {
         let is_state = |name: &str| {
             let is_label = name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_');
             !is_label
@@ -218,23 +223,36 @@ impl Salvage {
                 && !name.contains("damaged")
                 && ![LOG, STALE, "snapshots", "lost+found"].contains(&name)
         };
+        let mut exported = None;
         if let Some((stores, dir)) = self.open_copy("state", is_state)? {
-            let machine = &stores.machine;
-            let check = || machine.scrub(&mut ()).and_then(|()| claim_state(&self.dir, &**machine, cluster));
-            if unless_damaged(&dir, || machine.start().and_then(|()| check()))?.is_some() {
-                return Ok((stores, dir));
-            }
+            let (machine, to) = (&*stores.machine, self.scratch.subdirectory("exported")?);
+            let read = || {
+                machine.start()?;
+                machine.scrub(&mut ())?;
+                claim_state(&self.dir, machine, identity.map_or(0, |identity| identity.cluster))?;
+                let has_state = machine.last_applied().index > 0;
+                let exported =
+                    has_state.then(|| export(machine, &self.runtime, &unknown(identity), &to)).transpose()?;
+                machine.stop().map(|()| exported)
+            };
+            exported = unless_damaged(&dir, read)?.flatten();
+            drop(stores);
+            // This only frees space early; the working directory is removed in any case.
+            let _ = fs::remove_dir_all(dir);
         }
-        let dir = self.scratch.subdirectory("empty")?;
-        let stores = (self.open)(&dir)?;
-        stores.machine.start()?;
+        let dir = self.scratch.subdirectory("new")?;
+        let stores = NodeStores::open_new(&dir, &*self.open)?;
+        if let Some((metadata, path)) = exported {
+            self.runtime.block_on(stores.machine.apply_snapshot_from_file(&metadata, path.clone()))?;
+            let _ = fs::remove_file(path);
+        }
         Ok((stores, dir))
     }
 
     /// Opens a copy of the data of an unclean stop, if the backend seals its data and all of it is readable.
     fn unverified_state(&self, cluster: u128) -> Result<Option<NodeStores>, Error> {
         let to = self.scratch.subdirectory("unverified")?;
-        drop((self.open)(&to)?);
+        NodeStores::open_new(&to, &*self.open)?.machine.stop()?;
         if !to.join(SEAL).exists() {
             return Ok(None);
         }
@@ -255,7 +273,7 @@ impl Salvage {
     fn open_copy(&self, name: &str, is_wanted: impl Fn(&str) -> bool) -> Result<Option<(NodeStores, PathBuf)>, Error> {
         let to = self.scratch.subdirectory(name)?;
         // This labels the directory, which would otherwise be refused for its unknown contents.
-        drop((self.open)(&to)?);
+        NodeStores::open_new(&to, &*self.open)?.machine.stop()?;
         // A backend that seals its data cannot be trusted without the seal.
         let needs_seal = is_wanted(KV) && to.join(SEAL).exists() && !has_sled_log(&self.dir);
         if is_wanted(KV) {
@@ -386,7 +404,7 @@ fn membership_in(entry: &Entry) -> Option<(u64, Membership)> {
 }
 
 /// Replaces a membership of which no copy is left.
-fn unknown(identity: Option<Identity>) -> Membership {
+pub(super) fn unknown(identity: Option<Identity>) -> Membership {
     let config = NodeConfig::default();
     let (timeout_ms, drift_ppm) = (config.raft.election_timeout_min_ms, config.announced_clock_drift_ppm());
     let settings = d_engine_core::ClusterSettings::new(timeout_ms, drift_ppm, d_engine_raft::FEATURE_LEVEL);
@@ -413,6 +431,5 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     if to.exists() {
         fs::remove_dir_all(to)?;
     }
-    fs::create_dir(to)?;
-    fs::read_dir(from)?.try_for_each(|entry| entry.and_then(|entry| copy(&entry.path(), &to.join(entry.file_name()))))
+    volume::copy_store(from, to)
 }

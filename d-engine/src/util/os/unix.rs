@@ -2,6 +2,8 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
+pub(crate) use std::os::unix::fs::symlink as link_directory;
 use std::path::Path;
 use std::time::Duration;
 
@@ -67,4 +69,19 @@ pub(crate) fn memory_limits() -> [Option<u64>; 2] {
 pub(crate) fn set_priority(thread: i32, nice: i32) -> io::Result<()> {
     let thread = Pid::from_raw(thread).ok_or(io::ErrorKind::InvalidInput)?;
     Ok(setpriority_process(Some(thread), nice)?)
+}
+
+/// Whether `path` is a directory on another mount than its parent.
+pub(crate) fn is_mount_point(path: &Path) -> bool {
+    let (Ok(own), Ok(parent)) = (path.symlink_metadata(), path.join("..").metadata()) else { return false };
+    // A bind mount may have its parent's device. Renaming `.` always fails, but Linux compares the mounts first.
+    let is_bound = || {
+        std::fs::rename(path.join("."), path.join("../."))
+            .is_err_and(|error| error.kind() == io::ErrorKind::CrossesDevices)
+    };
+    own.is_dir() && (own.dev() != parent.dev() || is_bound())
+}
+
+pub(crate) fn is_same_directory(one: &Path, other: &Path) -> bool {
+    matches!((one.metadata(), other.metadata()), (Ok(one), Ok(other)) if (one.dev(), one.ino()) == (other.dev(), other.ino()))
 }

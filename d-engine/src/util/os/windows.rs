@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+pub(crate) use std::os::windows::fs::symlink_dir as link_directory;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
@@ -58,4 +59,13 @@ pub(crate) fn memory_limits() -> [Option<u64>; 2] {
 
 pub(crate) fn set_priority(_thread: i32, _nice: i32) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
+}
+
+/// A mounted folder is a link, which can be renamed.
+pub(crate) fn is_mount_point(_: &Path) -> bool {
+    false
+}
+
+pub(crate) fn is_same_directory(one: &Path, other: &Path) -> bool {
+    matches!((one.canonicalize(), other.canonicalize()), (Ok(one), Ok(other)) if one == other)
 }
