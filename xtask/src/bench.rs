@@ -31,6 +31,8 @@ pub(crate) enum Benchmark {
     Backup(Options),
     /// The etcd API compared with etcd, using the same client; 10,000 watches, 100,000 leases, the cost of history
     Etcd(Options),
+    /// Every storage backend and etcd under the same work: CPU time, latency, queues, memory, disk and the logs
+    Backends(Options),
     /// The outage of a move from etcd by snapshot and restore
     Migration(Options),
     /// How cost grows: every request at 100,000 and 1 million keys, 3 to 7 nodes, and a store with ten million keys
@@ -78,6 +80,7 @@ pub(crate) fn bench(benchmark: &Benchmark) -> Result<(), Failed> {
         Benchmark::Repair(options) => measure(&[Program::Cluster("repair")], options),
         Benchmark::Backup(options) => measure(&[Program::Cluster("backup")], options),
         Benchmark::Etcd(options) => measure(&[Program::Cluster("etcd")], options),
+        Benchmark::Backends(options) => measure(&[Program::Cluster("backends")], options),
         Benchmark::Migration(options) => measure(&[Program::Script("migration.sh")], options),
         Benchmark::Growth(options) => measure(&[Program::Cluster("growth")], options),
         Benchmark::Large(options) => measure(&[Program::Cluster("large")], options),
@@ -93,17 +96,21 @@ pub(crate) fn bench(benchmark: &Benchmark) -> Result<(), Failed> {
 }
 
 fn storage() -> Vec<Program> {
-    let backends = if libclang::is_ready() {
-        "storage-bench --features=rocksdb"
-    } else {
-        eprintln!("skipping RocksDB, which requires a C++ compiler and libclang; run .ci/install rocksdb");
-        "storage-bench"
-    };
+    let backends = if includes_rocksdb() { "storage-bench --features=rocksdb" } else { "storage-bench" };
     vec![
         Program::Criterion(backends, "backends"),
         Program::Criterion("d-engine-file", "log"),
         Program::Criterion("d-engine-file", "kv"),
     ]
+}
+
+/// Returns whether RocksDB can be built, and warns if not.
+fn includes_rocksdb() -> bool {
+    let is_ready = libclang::is_ready();
+    if !is_ready {
+        eprintln!("skipping RocksDB, which requires a C++ compiler and libclang; run .ci/install rocksdb");
+    }
+    is_ready
 }
 
 fn measure(programs: &[Program], options: &Options) -> Result<(), Failed> {
@@ -155,6 +162,11 @@ impl Program {
             Self::Cluster("backup") => cargo(
                 target,
                 "build --release --locked -p cluster-bench -p d-engine-cli --features=d-engine-cli/backup",
+            ),
+            Self::Cluster("backends") if includes_rocksdb() => cargo(
+                target,
+                "build --release --locked -p cluster-bench -p d-engine-cli \
+                 --features=cluster-bench/rocksdb,d-engine-cli/rocksdb",
             ),
             // Some of its subcommands start the d-engine binary.
             Self::Cluster(_) | Self::Script(_) => {

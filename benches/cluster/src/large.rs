@@ -118,10 +118,8 @@ async fn probe(client: &Client, longest: &mut Duration) -> Result<()> {
 
 /// Writes the value of a key again, or reads and verifies it.
 async fn call(client: Client, is_put: bool, number: u64, value_bytes: usize) -> std::result::Result<(), String> {
-    let (key, value) = (key(number), value(number, value_bytes));
     if is_put {
-        return client.put(key, value).await.map(drop).map_err(|error| error.to_string());
+        return client.put(key(number), value(number, value_bytes)).await.map(drop).map_err(|error| error.to_string());
     }
-    let found = client.get(key.clone()).await.map_err(|error| error.to_string())?;
-    if found.value == Some(value) { Ok(()) } else { Err(format!("{key} is missing or has another value")) }
+    writes::verify(client, number, value_bytes).await
 }

@@ -8,6 +8,7 @@
 
 mod alternate;
 mod app;
+mod backends;
 mod backup;
 mod conditions;
 mod etcd;
@@ -16,6 +17,7 @@ mod large;
 mod network;
 mod processes;
 mod repair;
+mod repeat;
 mod report;
 mod restart;
 mod samples;
@@ -59,6 +61,8 @@ enum Benchmark {
     Backup(backup::Backup),
     /// The etcd API: its rates beside etcd's, and the cost of watchers, leases and history
     Etcd(etcd::Etcd),
+    /// Every storage backend and etcd under the same work: CPU time, latency, queues, memory, disk and the logs
+    Backends(backends::Backends),
     /// How cost grows: every request at 100,000 and 1 million keys, 3 to 7 nodes, and a store with ten million keys
     Growth(growth::Growth),
     /// One node with more data than memory, on each storage engine: loading, throughput and recovery
@@ -139,6 +143,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Repair(repair) => repair.measure().await?,
         Benchmark::Backup(backup) => backup.measure().await?,
         Benchmark::Etcd(etcd) => etcd.measure().await?,
+        Benchmark::Backends(backends) => backends.measure().await?,
         Benchmark::Growth(growth) => growth.measure().await?,
         Benchmark::Large(large) => large.measure().await?,
         Benchmark::Restart(restart) => restart.measure().await?,

@@ -125,6 +125,25 @@ impl Processes {
     }
 }
 
+/// Waits until the processes together use less than a quarter of a core. Returns false if they are still busy after `limit`.
+pub(crate) async fn settle(pids: &[u32], limit: Duration) -> Result<bool> {
+    const INTERVAL: Duration = Duration::from_millis(200);
+    let started = Instant::now();
+    while started.elapsed() < limit {
+        let before = cpu_time(pids)?;
+        sleep(INTERVAL).await;
+        if cpu_time(pids)?.saturating_sub(before) < INTERVAL / 4 {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The total CPU time of the processes since they started.
+pub(crate) fn cpu_time(pids: &[u32]) -> Result<Duration> {
+    pids.iter().map(|pid| Ok(Usage::of(*pid).ok_or("a node has exited")?.cpu)).sum()
+}
+
 fn client<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> Result<Client> {
     let options = ClientOptions::default().timeout(Duration::from_secs(60)).without_session();
     Ok(Client::with_options(addresses, options)?)

@@ -90,7 +90,6 @@ impl Restart {
     }
 
     async fn check(&self, node: &Processes, number: u64) -> Result<()> {
-        let is_kept = node.client.get(key(number)).await?.value == Some(value(number, self.value_bytes as usize));
-        if is_kept { Ok(()) } else { Err(format!("{} is missing or has another value", key(number)).into()) }
+        Ok(writes::verify(node.client.clone(), number, self.value_bytes as usize).await?)
     }
 }

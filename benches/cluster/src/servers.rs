@@ -54,9 +54,18 @@ impl Servers {
 
     /// Starts d-engine on a slow network and slow disks.
     pub async fn of_d_engine_under(conditions: Conditions, program: &Path, dir: &Path) -> Result<Self> {
+        Self::start_d_engine(conditions, &[], program, dir).await
+    }
+
+    /// Starts d-engine with `settings` of the form `SECTION.KEY=VALUE`.
+    pub async fn of_d_engine_with(settings: &[String], program: &Path, dir: &Path) -> Result<Self> {
+        Self::start_d_engine(Conditions::default(), settings, program, dir).await
+    }
+
+    async fn start_d_engine(conditions: Conditions, settings: &[String], program: &Path, dir: &Path) -> Result<Self> {
         Self::start(conditions, dir, |nodes, id, address| {
             let mut command = nodes.serve(program, id, false);
-            command.args(["--etcd-listen", address]);
+            command.args(["--etcd-listen", address]).args(settings.iter().flat_map(|setting| ["--set", setting]));
             command
         })
         .await

@@ -2,8 +2,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine::{Client, Txn};
@@ -11,6 +10,7 @@ use d_engine_harness::load::Load;
 use three_nodes::Result;
 use tokio::task::JoinSet;
 
+use crate::repeat::{Until, repeat};
 use crate::report::{Row, at_least, stated};
 
 /// Keys that [`put`] writes; none of them belongs to the state of [`fill`].
@@ -41,6 +41,16 @@ pub(crate) async fn fill(client: &Client, keys: u64, value_bytes: usize) -> Resu
     }
     Ok(())
 }
+
+/// Reads a key, and fails unless it has the value that [`fill`] wrote.
+pub(crate) async fn verify(client: Client, number: u64, value_bytes: usize) -> std::result::Result<(), String> {
+    let found = client.get(key(number)).await.map_err(|error| error.to_string())?;
+    let is_kept = found.value == Some(value(number, value_bytes));
+    if is_kept { Ok(()) } else { Err(format!("{} is missing or has another value", key(number))) }
+}
+
+/// Sorts after every [`key`].
+pub(crate) const KEYS_END: &str = "state0";
 
 /// The key with this number among those that [`fill`] writes.
 pub(crate) fn key(number: u64) -> String {
@@ -99,19 +109,6 @@ impl Rates {
 
 /// Appends `entries` entries with this many concurrent callers. Returns writes per second.
 pub(crate) async fn append(client: &Client, entries: u64, callers: usize) -> Result<f64> {
-    let (started, next) = (Instant::now(), Arc::new(AtomicU64::new(0)));
-    let mut tasks = JoinSet::new();
-    for _ in 0..callers {
-        let (put, next) = (put(client), Arc::clone(&next));
-        tasks.spawn(async move {
-            while next.fetch_add(1, Ordering::Relaxed) < entries {
-                put(fastrand::u64(..)).await?;
-            }
-            Ok::<(), String>(())
-        });
-    }
-    while let Some(done) = tasks.join_next().await {
-        done??;
-    }
-    Ok(entries as f64 / started.elapsed().as_secs_f64())
+    let put = put(client);
+    Ok(repeat(callers, Until::Count(entries), move |_| put(fastrand::u64(..))).await?.per_second())
 }

@@ -1,12 +1,14 @@
-//! Puts and linearizable gets as unary calls of the etcd API, which are the same for d-engine and etcd.
+//! Puts, updates and linearizable gets as unary calls of the etcd API, which are the same for d-engine and etcd.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cluster_bench::servers::Servers;
 use cluster_bench::{Work, key_of};
+use d_engine_etcd::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use d_engine_etcd::proto::etcdserverpb::kv_client::KvClient;
-use d_engine_etcd::proto::etcdserverpb::{PutRequest, RangeRequest};
+use d_engine_etcd::proto::etcdserverpb::request_op::Request;
+use d_engine_etcd::proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use d_engine_harness::load::{Cost, Load, Round};
 use three_nodes::Result;
 use tonic::Status;
@@ -14,7 +16,7 @@ use tonic::transport::{Channel, Endpoint};
 
 const VALUE: &[u8] = &[b'v'; 256];
 /// The clients share this many connections.
-const CONNECTIONS: usize = 10;
+pub(crate) const CONNECTIONS: usize = 10;
 
 /// Writes each of `keys` keys once.
 pub(crate) async fn fill(servers: &Servers, keys: u32) -> Result<()> {
@@ -66,4 +68,20 @@ pub(super) async fn call(channel: Channel, work: Work, number: u64) -> std::resu
         [found] if found.value == VALUE => Ok(()),
         _ => Err(Status::data_loss("a key that was written is missing or has another value")),
     }
+}
+
+/// Replaces the value of an existing key in a transaction, as Kubernetes does.
+pub(crate) async fn update(channel: Channel, key: Bytes, value: Bytes) -> std::result::Result<(), Status> {
+    let exists = Compare {
+        result: CompareResult::Greater.into(),
+        target: CompareTarget::Mod.into(),
+        key: key.clone(),
+        target_union: Some(TargetUnion::ModRevision(0)),
+        ..Compare::default()
+    };
+    let put = Request::RequestPut(PutRequest { key: key.clone(), value, ..PutRequest::default() });
+    let get = Request::RequestRange(RangeRequest { key, ..RangeRequest::default() });
+    let [success, failure] = [put, get].map(|request| vec![RequestOp { request: Some(request) }]);
+    let response = KvClient::new(channel).txn(TxnRequest { compare: vec![exists], success, failure }).await?;
+    if response.get_ref().succeeded { Ok(()) } else { Err(Status::data_loss("a key that was written is missing")) }
 }

@@ -5,13 +5,10 @@ use std::path::Path;
 use bytes::Bytes;
 use cluster_bench::servers::Servers;
 use cluster_bench::{Work, key_of};
-use d_engine_etcd::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use d_engine_etcd::proto::etcdserverpb::kv_client::KvClient;
-use d_engine_etcd::proto::etcdserverpb::request_op::Request;
-use d_engine_etcd::proto::etcdserverpb::{CompactionRequest, Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use d_engine_etcd::proto::etcdserverpb::{CompactionRequest, RangeRequest};
 use d_engine_harness::load::{Load, Round};
 use three_nodes::Result;
-use tonic::Status;
 use tonic::transport::Channel;
 
 use super::{CLIENTS, Etcd, calls};
@@ -64,29 +61,12 @@ async fn round(servers: &Servers, call: Call, load: &Load) -> Result<Round> {
     let any = move |channel: Channel, random: u64| async move {
         match call {
             Call::Single(work) => calls::call(channel, work, random % u64::from(KEYS)).await,
-            Call::Transaction => update(channel, key_of(random % u64::from(KEYS))).await,
+            Call::Transaction => {
+                calls::update(channel, key_of(random % u64::from(KEYS)), Bytes::from_static(&[b'v'; 2_048])).await
+            }
         }
     };
     let (mut round, cost) = calls::round_of(servers, &leader, load, any).await?;
     round.set_cost(cost);
     Ok(round)
-}
-
-async fn update(channel: Channel, key: Bytes) -> std::result::Result<(), Status> {
-    let exists = Compare {
-        result: CompareResult::Greater.into(),
-        target: CompareTarget::Mod.into(),
-        key: key.clone(),
-        target_union: Some(TargetUnion::ModRevision(0)),
-        ..Compare::default()
-    };
-    let put = Request::RequestPut(PutRequest {
-        key: key.clone(),
-        value: Bytes::from_static(&[b'v'; 2_048]),
-        ..PutRequest::default()
-    });
-    let get = Request::RequestRange(RangeRequest { key, ..RangeRequest::default() });
-    let [success, failure] = [put, get].map(|request| vec![RequestOp { request: Some(request) }]);
-    let response = KvClient::new(channel).txn(TxnRequest { compare: vec![exists], success, failure }).await?;
-    if response.get_ref().succeeded { Ok(()) } else { Err(Status::data_loss("a key that was written is missing")) }
 }

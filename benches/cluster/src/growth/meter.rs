@@ -11,8 +11,9 @@ use d_engine_harness::processes::Usage;
 use three_nodes::Result;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, sleep_until};
+use tokio::time::sleep_until;
 
+use crate::processes::settle;
 use crate::report::mib;
 
 /// The writer starts a put this often, whether or not the earlier ones have completed, so that a stall counts in full.
@@ -88,16 +89,7 @@ impl Meter {
 
     /// Waits until the node uses less than a quarter of a core, for at most 10 s: on a slow machine, the writer alone uses more.
     pub(super) async fn settle(&self) -> Result<()> {
-        const INTERVAL: Duration = Duration::from_millis(200);
-        let cpu = || Usage::of(self.pid).map(|usage| usage.cpu).ok_or("the node has exited");
-        for _ in 0..50 {
-            let before = cpu()?;
-            sleep(INTERVAL).await;
-            if cpu()?.saturating_sub(before) < INTERVAL / 4 {
-                break;
-            }
-        }
-        Ok(())
+        settle(&[self.pid], Duration::from_secs(10)).await.map(drop)
     }
 
     pub(super) fn resident_bytes(&self) -> u64 {

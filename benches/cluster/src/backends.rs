@@ -1,0 +1,208 @@
+//! The same work on three nodes of every storage backend, and of etcd.
+//!
+//! Only one cluster runs at a time, because its background work would slow down another. Each part starts a new one.
+
+mod client;
+mod job_queue;
+mod log;
+mod native;
+mod queue;
+mod requests;
+mod results;
+mod system;
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::{Args, ValueEnum, value_parser};
+use cluster_bench::name;
+use d_engine_harness::processes::{LocalCluster, log_tails};
+use serde::Serialize;
+use three_nodes::Result;
+
+use crate::processes::{Binary, STEP_TIMEOUT, cpu_time, settle};
+use crate::repeat::{Completed, Until};
+use results::{Column, Results};
+use system::{Kind, System};
+
+const CLIENTS: usize = 100;
+const VALUE_BYTES: usize = 256;
+
+#[derive(Args)]
+pub(crate) struct Backends {
+    /// Keeps the nodes' data below this directory; its disk is measured
+    #[arg(long, default_value_os_t = std::env::temp_dir())]
+    dir: PathBuf,
+    #[command(flatten)]
+    binary: Binary,
+    /// Another d-engine binary, which is measured next to the first in the parts requests, queue and native
+    #[arg(long, value_name = "PROGRAM")]
+    baseline: Option<PathBuf>,
+    /// The etcd binary
+    #[arg(long, default_value = "etcd")]
+    etcd: PathBuf,
+    /// Measures only these systems
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Kind::available())]
+    systems: Vec<Kind>,
+    /// Measures only these parts
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Part::value_variants().to_vec())]
+    only: Vec<Part>,
+    /// Rounds; every second one runs the systems in reverse order
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Also writes the figures of every round to this file, which is updated during the run
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
+    #[command(flatten)]
+    sizes: Sizes,
+}
+
+#[derive(Args, Serialize)]
+struct Sizes {
+    /// Keys in the part requests; the part native has a third as many
+    #[arg(long, default_value_t = 300_000, value_parser = value_parser!(u64).range(1..))]
+    keys: u64,
+    /// Puts of random keys; the part requests adds a fifth as many transactions
+    #[arg(long, default_value_t = 50_000, value_parser = value_parser!(u64).range(1..))]
+    puts: u64,
+    /// Jobs that pass through the queue in the part queue
+    #[arg(long, default_value_t = 50_000, value_parser = value_parser!(u64).range(1..))]
+    jobs: u64,
+    /// Jobs that pass through the typed application
+    #[arg(long, default_value_t = 10_000, value_parser = value_parser!(u64).range(1..))]
+    app_jobs: u64,
+    /// Seconds of each kind of read; the latency of puts is measured for three times as long
+    #[arg(long, default_value_t = 1.0, value_parser = crate::seconds)]
+    seconds: f64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// The etcd API: CPU time per request, latency during a compaction and a snapshot, memory and disk use
+    Requests,
+    /// The etcd API: reading the head of a queue, before and after many jobs
+    Queue,
+    /// The native client, without history: puts and cached point reads
+    Native,
+    /// The README's job queue, on three nodes in this process
+    App,
+    /// Each backend's own log, in this process, compared with the targets for a LogStore
+    Log,
+}
+
+impl Backends {
+    pub(crate) async fn measure(&self) -> Result<()> {
+        if !cfg!(target_os = "linux") {
+            return Err("this benchmark reads /proc, which requires Linux".into());
+        }
+        let mut systems = self.systems()?;
+        if !self.only.iter().any(|part| systems.iter().any(|system| part.applies_to(system))) {
+            return Err("etcd has only the parts requests and queue; change --systems or --only".into());
+        }
+        let mut results = Results::new(systems.iter().map(System::name).collect());
+        self.save(&results)?;
+        for round in 1..=self.rounds {
+            for &part in &self.only {
+                for system in systems.iter().filter(|system| part.applies_to(system)) {
+                    let what = format!("round {round}, {}, {}", name(&part), system.name());
+                    eprintln!("{what}");
+                    let dir = tempfile::tempdir_in(&self.dir)?;
+                    let (started, mut column) = (Instant::now(), results.column(system.name(), round));
+                    match part.measure(system, &self.sizes, dir.path(), &mut column).await {
+                        Ok(()) => eprintln!("    took {:.1} s", started.elapsed().as_secs_f64()),
+                        Err(why) => {
+                            eprintln!("    failed: {why}{}", log_tails(dir.path()));
+                            results.failures.push(format!("{what}: {why}"));
+                        }
+                    }
+                    self.save(&results)?;
+                }
+            }
+            systems.reverse();
+        }
+        println!("{}", results.table());
+        if results.failures.is_empty() { Ok(()) } else { Err(results.failures.join("\n").into()) }
+    }
+
+    fn systems(&self) -> Result<Vec<System>> {
+        if let Some(missing) = self.baseline.as_ref().filter(|program| !program.is_file()) {
+            return Err(format!("{} does not exist", missing.display()).into());
+        }
+        let mut systems = Vec::new();
+        for &kind in Kind::value_variants().iter().filter(|kind| self.systems.contains(kind)) {
+            if kind == Kind::Etcd {
+                systems.push(System { kind, program: self.etcd.clone(), is_baseline: false });
+            } else {
+                systems.push(System { kind, program: self.binary.path()?, is_baseline: false });
+                systems.extend(self.baseline.clone().map(|program| System { kind, program, is_baseline: true }));
+            }
+        }
+        Ok(systems)
+    }
+
+    fn save(&self, results: &Results) -> Result<()> {
+        let Some(path) = &self.json else { return Ok(()) };
+        let mut json = results.json();
+        json["sizes"] = serde_json::to_value(&self.sizes)?;
+        let written = std::fs::write(path, format!("{json:#}\n"));
+        Ok(written.map_err(|error| format!("cannot write {}: {error}", path.display()))?)
+    }
+}
+
+impl Part {
+    fn applies_to(self, system: &System) -> bool {
+        match self {
+            Self::Requests | Self::Queue => true,
+            Self::Native => system.kind != Kind::Etcd,
+            Self::App | Self::Log => system.kind != Kind::Etcd && !system.is_baseline,
+        }
+    }
+
+    async fn measure(self, system: &System, sizes: &Sizes, dir: &Path, column: &mut Column<'_>) -> Result<()> {
+        match self {
+            Self::Requests => requests::measure(system.servers(dir).await?, sizes, column).await,
+            Self::Queue => queue::measure(system.servers(dir).await?, sizes, column).await,
+            Self::Native => native::measure(system.processes(dir).await?, sizes, column).await,
+            Self::App => job_queue::measure(system.kind.engine()?, sizes.app_jobs, dir, column).await,
+            Self::Log => log::measure(system.kind, dir, column).await,
+        }
+    }
+}
+
+/// The outcome of one kind of request.
+struct Measured {
+    per_second: f64,
+    /// The CPU time of all servers per request.
+    cpu_us: f64,
+}
+
+impl Measured {
+    /// Reads leave no work behind, so they can run for a fixed time. A quarter of that time is added to warm up.
+    async fn reads(nodes: &LocalCluster, sizes: &Sizes, run: impl AsyncFn(Until) -> Result<Completed>) -> Result<Self> {
+        let time = Duration::from_secs_f64(sizes.seconds);
+        run(Until::Elapsed(time / 4)).await?;
+        Self::of(nodes, run(Until::Elapsed(time))).await
+    }
+
+    /// The CPU time includes the background work that follows the writes.
+    async fn writes(nodes: &LocalCluster, run: impl Future<Output = Result<Completed>>) -> Result<Self> {
+        Self::of(nodes, async {
+            let completed = run.await?;
+            wait_until_idle(nodes).await.map(|()| completed)
+        })
+        .await
+    }
+
+    async fn of(nodes: &LocalCluster, run: impl Future<Output = Result<Completed>>) -> Result<Self> {
+        let pids = Vec::from_iter(nodes.pids().into_values());
+        let before = cpu_time(&pids)?;
+        let completed = run.await?;
+        let cpu_us = completed.micros_each(cpu_time(&pids)?.saturating_sub(before));
+        Ok(Self { per_second: completed.per_second(), cpu_us })
+    }
+}
+
+async fn wait_until_idle(nodes: &LocalCluster) -> Result<()> {
+    let is_idle = settle(&Vec::from_iter(nodes.pids().into_values()), STEP_TIMEOUT).await?;
+    if is_idle { Ok(()) } else { Err(format!("the nodes are still busy after {} s", STEP_TIMEOUT.as_secs()).into()) }
+}

@@ -1,0 +1,82 @@
+//! The systems that are compared, and how their clusters start.
+
+use std::path::{Path, PathBuf};
+
+use clap::ValueEnum;
+use cluster_bench::name;
+use cluster_bench::servers::Servers;
+use d_engine::config::Engine;
+use three_nodes::Result;
+
+use super::results::baseline_of;
+use crate::processes::Processes;
+
+pub(super) struct System {
+    pub(super) kind: Kind,
+    pub(super) program: PathBuf,
+    pub(super) is_baseline: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum Kind {
+    Etcd,
+    File,
+    Mem,
+    Rocksdb,
+    Redb,
+    Sled,
+}
+
+impl System {
+    pub(super) fn name(&self) -> String {
+        if self.is_baseline { baseline_of(&name(&self.kind)) } else { name(&self.kind) }
+    }
+
+    /// Starts three nodes that serve the etcd API, and therefore keep history.
+    pub(super) async fn servers(&self, dir: &Path) -> Result<Servers> {
+        match self.kind {
+            Kind::Etcd => Servers::of_etcd(&self.program, dir).await,
+            _ => Servers::of_d_engine_with(&self.settings(), &self.program, dir).await,
+        }
+    }
+
+    /// Starts three nodes without history.
+    pub(super) async fn processes(&self, dir: &Path) -> Result<Processes> {
+        Processes::start(&self.program, dir, 3, &self.settings().each_ref().map(String::as_str)).await
+    }
+
+    fn settings(&self) -> [String; 3] {
+        [
+            format!("storage.engine={}", name(&self.kind)),
+            format!("cluster.allow_unsafe_voters={}", self.kind == Kind::Mem),
+            // A long pause should appear in the figures instead of ending the run.
+            "limits.request_timeout_ms=60000".to_owned(),
+        ]
+    }
+}
+
+impl Kind {
+    /// Returns etcd and the backends that are compiled into this program.
+    pub(super) fn available() -> Vec<Self> {
+        Self::value_variants().iter().copied().filter(|kind| *kind == Self::Etcd || kind.engine().is_ok()).collect()
+    }
+
+    /// Returns the engine for a node in this process.
+    pub(super) fn engine(self) -> Result<Engine> {
+        match self {
+            Self::File => Ok(Engine::File),
+            Self::Mem => Ok(Engine::Mem),
+            #[cfg(feature = "rocksdb")]
+            Self::Rocksdb => Ok(Engine::Rocksdb),
+            #[cfg(feature = "redb")]
+            Self::Redb => Ok(Engine::register::<d_engine_redb::Redb>()),
+            #[cfg(feature = "sled")]
+            Self::Sled => Ok(Engine::Sled),
+            _ => Err(self.missing_feature().into()),
+        }
+    }
+
+    pub(super) fn missing_feature(self) -> String {
+        format!("cluster-bench was built without the feature {}", name(&self))
+    }
+}
