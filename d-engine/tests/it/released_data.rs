@@ -253,3 +253,32 @@ async fn rocksdb_of_5f5ef2b() {
     let gold_digest = "1920196645921668d607d33c9a1b73bd90ee73ba9ee5da1c29c798833c6d471e";
     open_with_facts::<d_engine::rocksdb::RocksDb>("5f5ef2b", digest, gold_digest).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn files_of_d2a2840() {
+    let digest = "27afa15e9575a70baef5fa461d53b7eeb332425349ce795dba049e9261591822";
+    let gold_digest = "513d8e96b57511e85cc655c2db3e3c80d8dc29a6375a579d5664216454a25580";
+    open_with_facts::<Files>("d2a2840", digest, gold_digest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sled_of_d2a2840() {
+    let digest = "04bc08ff976a5931c4e368b9f5729fb8914144c9d55ab825882e1b8bff9d9984";
+    let gold_digest = "6d9a4f4780a736817e630131a465caea0340d7226c912cd972f627ab7793b82d";
+    open_with_facts::<Sled>("d2a2840", digest, gold_digest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn redb_of_d2a2840() {
+    let digest = "412d12512340915e3f80ce6a6389f59006aca14843fc769dd6d6cf0e3b163328";
+    let gold_digest = "ea485a8c12f55cc59be38dc08c5330894a06bd49f0e8ec1df6d4fb7237dc52b2";
+    open_with_facts::<Redb>("d2a2840", digest, gold_digest).await;
+}
+
+#[cfg(feature = "rocksdb")]
+#[tokio::test(flavor = "multi_thread")]
+async fn rocksdb_of_d2a2840() {
+    let digest = "d984f7e0e3418aa15fb29cbae2313275670efa190795daf60360db5b215e666e";
+    let gold_digest = "a529fdc40292687238dee292a74876bbcae523eb39ab32a4fa50085032fa3910";
+    open_with_facts::<d_engine::rocksdb::RocksDb>("d2a2840", digest, gold_digest).await;
+}
