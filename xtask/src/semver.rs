@@ -34,9 +34,6 @@ const LIBRARIES: &[(&str, &str)] = &[
 const RUSTDOC_FLAGS: &str =
     "-Z unstable-options --output-format=json --document-private-items --document-hidden-items --cap-lints=allow";
 
-/// The old and new names of renamed supertraits. The tool compares them by name, although the old name remains as an alias.
-const RENAMED_SUPERTRAITS: &[(&str, &str)] = &[("Backend", "Exceptions")];
-
 /// Checks the named crates, or all libraries if `only` is empty.
 pub(crate) fn check(only: &[String]) -> Result<(), Failed> {
     let program = installed("cargo-semver-checks")
@@ -91,24 +88,11 @@ fn copy_unhidden(copy: &Path) -> io::Result<()> {
         let (from, to) = (root().join(name), copy.join(name));
         fs::create_dir_all(to.parent().unwrap_or(copy))?;
         match name.ends_with(".rs") {
-            true => fs::write(to, with_old_names(fs::read_to_string(from)?).replace("#[doc(hidden)]", ""))?,
+            true => fs::write(to, fs::read_to_string(from)?.replace("#[doc(hidden)]", ""))?,
             false => fs::write(to, fs::read(from)?)?,
         }
     }
     Ok(())
-}
-
-/// Swaps each renamed supertrait with its alias. Without an alias, the rename is a break and stays visible.
-fn with_old_names(mut source: String) -> String {
-    for (old, new) in RENAMED_SUPERTRAITS {
-        let alias = format!("pub use {new} as {old};");
-        if source.contains(&alias) {
-            source = source.replace(&alias, &format!("pub use {old} as {new};"));
-            source = source.replace(&format!("pub trait {new}:"), &format!("pub trait {old}:"));
-            source = source.replace(&format!(": {new} {{"), &format!(": {old} {{"));
-        }
-    }
-    source
 }
 
 /// Writes the rustdoc JSON of each library into the root of `workspace`.

@@ -391,7 +391,7 @@ async fn rounds<W: Workload>(
     {
         workload.start()?;
         workload.warm_up(&mut cluster).await?;
-        let released = cluster.nodes.ids().into_iter().filter(|id| cluster.nodes.is_released(*id)).count();
+        let released = upgrade.as_ref().map_or(0, |upgrade| upgrade.released_nodes(&cluster));
         let stays_mixed = released == 1 && mixed_since.get_or_insert_with(Instant::now).elapsed() < duration;
         if arguments.sabotage && arguments.degraded {
             return cluster.sabotage_availability().await;
@@ -405,8 +405,8 @@ async fn rounds<W: Workload>(
         recover(&mut cluster, &mut workload, report).await?;
         workload.check(&cluster, directory, report).await?;
         cluster.compare_digests().await?;
-        // A released version reports no digest.
-        if report.violations.is_empty() && !cluster.nodes.ids().into_iter().any(|id| cluster.nodes.is_released(id)) {
+        // A legacy node may report no digest.
+        if report.violations.is_empty() && !cluster.nodes.ids().into_iter().any(|id| cluster.nodes.is_legacy(id)) {
             cluster.until_checked().await?;
         }
         cluster.nodes.check_logs()?;

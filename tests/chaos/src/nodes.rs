@@ -24,7 +24,7 @@ const SETTINGS: &[&str] = &[
     "storage.tail_bytes=262144",
 ];
 
-/// Settings that released versions lack. Repairs are on, so that a needless one is noticed.
+/// Settings for nodes of version 0.3.2 and later. Repairs are on, so that a needless one is noticed.
 const UPKEEP: &[&str] = &[
     "repair.check_interval_ms=1000",
     "repair.scrub_interval_ms=2000",
@@ -46,9 +46,10 @@ pub(crate) struct Nodes {
     proxies: BTreeMap<Id, Proxies>,
     programs: BTreeMap<Id, PathBuf>,
     settings: Vec<&'static str>,
-    /// More settings, for the nodes that do not run the `released` program.
+    /// More settings, for the nodes that do not run the `legacy` program.
     pub(crate) upkeep: Vec<String>,
-    pub(crate) released: Option<PathBuf>,
+    /// The program of a release below feature level 4.
+    pub(crate) legacy: Option<PathBuf>,
     /// The leader priority of each node, unless it is the default.
     pub(crate) priorities: BTreeMap<Id, u8>,
     pub(crate) logs: NodeLogs,
@@ -112,7 +113,7 @@ impl Nodes {
             programs,
             settings,
             upkeep: UPKEEP.iter().map(|setting| (*setting).to_owned()).collect(),
-            released: None,
+            legacy: None,
             priorities: BTreeMap::new(),
             logs: NodeLogs::default(),
             counts: Vec::new(),
@@ -153,8 +154,8 @@ impl Nodes {
         &self.programs[&id]
     }
 
-    pub(crate) fn is_released(&self, id: Id) -> bool {
-        self.released.as_deref() == Some(self.program(id))
+    pub(crate) fn is_legacy(&self, id: Id) -> bool {
+        self.legacy.as_deref() == Some(self.program(id))
     }
 
     /// Sets the program that a node runs from its next start on.
@@ -218,7 +219,7 @@ impl Nodes {
             command.env("CHAOS_SLOW_DISK", self.fsync_delay(id));
         }
         command.args(["--log", "info"]).args(self.settings.iter().flat_map(|setting| ["--set", setting]));
-        if !self.is_released(id) {
+        if !self.is_legacy(id) {
             let priority = self.priorities.get(&id).map(|priority| format!("raft.leader_priority={priority}"));
             command.args(self.upkeep.iter().chain(&priority).flat_map(|setting| ["--set", setting]));
         }
@@ -229,9 +230,9 @@ impl Nodes {
             command.args(["--etcd-listen", address]);
         }
         command.args(self.engine.iter().flat_map(|engine| ["--engine", engine]));
-        // While a released node is a member, every replica runs the commands.
+        // While a legacy node is a member, every replica runs the commands.
         command.envs(
-            self.bank_versions.get(&id).filter(|_| self.released.is_none()).map(|_| ("BANK_BUILD", id.to_string())),
+            self.bank_versions.get(&id).filter(|_| self.legacy.is_none()).map(|_| ("BANK_BUILD", id.to_string())),
         );
         command.envs(self.bank_versions.get(&id).map(|version| ("BANK_VERSION", version.to_string())));
         self.processes.start(id, command)?;

@@ -33,11 +33,12 @@ impl Upgrade {
     pub(crate) fn new(released: PathBuf, level: u32, todays: PathBuf, cluster: &mut Cluster) -> Self {
         let ids = cluster.nodes.ids();
         ids.iter().for_each(|id| cluster.nodes.set_program(*id, &released));
-        cluster.nodes.released = Some(released.clone());
+        let is_legacy = level < 4;
+        cluster.nodes.legacy = is_legacy.then(|| released.clone());
         cluster.nodes.need_snapshots();
         let mut rounds = rounds(&ids);
         // An application moves to feature level 4 as soon as every member has it, which rules out the downgrade.
-        if !cluster.nodes.bank_versions.is_empty() {
+        if is_legacy && !cluster.nodes.bank_versions.is_empty() {
             rounds.remove(ids.len() + 1);
         }
         Self { released, level, todays, rounds }
@@ -45,6 +46,11 @@ impl Upgrade {
 
     pub(crate) fn is_done(&self) -> bool {
         self.rounds.is_empty()
+    }
+
+    /// The number of nodes that run the released version.
+    pub(crate) fn released_nodes(&self, cluster: &Cluster) -> usize {
+        cluster.nodes.ids().into_iter().filter(|id| cluster.nodes.program(*id) == self.released).count()
     }
 
     /// Changes the nodes of the next round, and lets both versions lead.

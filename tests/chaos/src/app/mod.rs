@@ -151,7 +151,7 @@ impl Workload for Application {
 
     async fn check(&mut self, cluster: &Cluster, directory: &Path, report: &mut Report) -> Result<(), String> {
         let audit = self.final_audit().await?;
-        if !cluster.nodes.ids().into_iter().any(|id| cluster.nodes.is_released(id)) {
+        if !cluster.nodes.ids().into_iter().any(|id| cluster.nodes.is_legacy(id)) {
             until_on_leader(cluster).await?;
         }
         let observed = std::mem::take(&mut *self.shared.observed());
