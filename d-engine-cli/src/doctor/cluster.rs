@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use d_engine::cluster::FailureKind;
 use d_engine_net::{ClusterView, NodeView};
 
 use super::evidence::{Evidence, Examined, Told, Untold};
@@ -21,6 +22,8 @@ pub(super) fn judge(evidence: &Evidence) -> Vec<Finding> {
 
 const MEMBERS: &str = "members";
 const RECOVER: &str = "d-engine recover --help";
+const FREE_SPACE: &str =
+    "free up disk space: enlarge the volume, delete other files, or delete keys and compact the history";
 
 fn members(evidence: &Evidence) -> Vec<Finding> {
     let view = &evidence.view;
@@ -51,6 +54,9 @@ fn absent(node: &NodeView, evidence: &Evidence) -> Option<Finding> {
                 .advice("stop the node, and start it on the right directory:")
                 .next(after_wrong_directory(report)?)
         }
+        Ok(_) if is_short_of_space(node) => Finding::problem(MEMBERS, format!("{name} is short of disk space: {why}"))
+            .expected("every member has room for more data")
+            .advice(FREE_SPACE),
         Ok(report) if awaits_repair(report) => {
             let why = report.status.failure.as_deref().unwrap_or_default();
             Finding::problem(MEMBERS, format!("{name} cannot start: {why}"))
@@ -93,6 +99,10 @@ fn absent(node: &NodeView, evidence: &Evidence) -> Option<Finding> {
             ),
     };
     Some(finding.of(node.node))
+}
+
+fn is_short_of_space(node: &NodeView) -> bool {
+    node.report.as_ref().is_ok_and(|report| report.failure_kind == Some(FailureKind::DiskFull))
 }
 
 /// A member that does not answer here.
@@ -197,6 +207,11 @@ fn quorum(evidence: &Evidence) -> Vec<Finding> {
                 return vec![
                     finding.advice("stop all nodes, and rebuild the cluster from a surviving node:").next(RECOVER),
                 ];
+            }
+            let voters = view.nodes.iter().filter(|node| node.kind.as_deref().is_some_and(|kind| kind != "learner"));
+            let (short, running) = (voters.clone().any(is_short_of_space), voters.filter(|node| node.report.is_ok()));
+            if short && running.count() >= view.quorum() {
+                return vec![finding.expected("a majority of the voters have room for more data").advice(FREE_SPACE)];
             }
             return vec![finding.advice(
                 "start the members that are down. If their data is permanently lost, rebuild the cluster from a \

@@ -104,9 +104,11 @@ pub(super) fn judge_space(subjects: &[Subject<'_>]) -> Vec<Finding> {
             disk.add(subject, directory);
         }
     }
-    let mut findings: Vec<Finding> = disks.values().filter_map(Disk::little_space).collect();
+    let (sized, sizeless): (Vec<_>, Vec<_>) = disks.values().partition(|disk| disk.directory.total > 0);
+    let mut findings: Vec<Finding> = sized.iter().filter_map(|disk| disk.little_space()).collect();
+    findings.extend(sizeless.into_iter().map(Disk::unknown_space));
     if findings.is_empty() {
-        findings.extend(enough_space(disks.values()));
+        findings.extend(enough_space(sized.into_iter()));
     }
     findings.extend(disks.values().filter_map(Disk::risk));
     findings
@@ -175,6 +177,13 @@ impl<'a> Disk<'a> {
                 )
                 .next(format!("sudo du -xhd2 \"$(df --output=target {} | tail -1)\" | sort -h | tail", quoted(path))),
         )
+    }
+
+    fn unknown_space(&self) -> Finding {
+        Finding::warning(SPACE, format!("the file system at {} does not report its size", self.directory.path))
+            .of(self.nodes.iter().copied())
+            .expected("a file system that reports its free space, so that a node can act before it is full")
+            .advice("monitor the free space with the tools of that file system")
     }
 
     fn risk(&self) -> Option<Finding> {
@@ -273,6 +282,13 @@ mod tests {
             (Verdict::Ok, Verdict::Warning, Verdict::Problem)
         );
         assert!(lasting(20).found.ends_with("enough for 20 hours at the recent growth rate"), "{:?}", lasting(20));
+    }
+
+    #[test]
+    fn a_file_system_without_a_size_is_not_full() {
+        let found = space(&[host("a", |directory| (directory.total, directory.free) = (0, 0))]);
+        assert_eq!((found.len(), found[0].verdict), (1, Verdict::Warning));
+        assert_eq!(found[0].found, "the file system at /data/log does not report its size");
     }
 
     #[test]

@@ -84,6 +84,21 @@ fn settings_that_differ_or_are_not_reported_are_a_warning() {
 }
 
 #[test]
+fn a_shortage_of_space_is_answered_with_freeing_space() {
+    let mut nodes = healthy();
+    for (report, _) in &mut nodes {
+        report.status.failure = Some("no space left for more data".to_owned());
+        report.failure_kind = Some(d_engine::cluster::FailureKind::DiskFull);
+    }
+    let mut findings = judge(&evidence(nodes, &[]));
+    findings.retain(|finding| finding.verdict == Verdict::Problem);
+    assert!(findings.iter().any(|finding| finding.check == "quorum"));
+    for finding in findings.iter().map(|finding| format!("{finding:?}")) {
+        assert!(finding.contains("free up disk space") && !finding.contains("recover"), "{finding}");
+    }
+}
+
+#[test]
 fn a_quota_is_a_warning_before_it_is_a_problem() {
     let with_data = |mebibytes: u64| {
         let (mut nodes, mut quota) = (healthy(), d_engine_net::Quota::default());

@@ -65,6 +65,8 @@ pub(crate) async fn space(backend: &Backend) -> Result<Space> {
         #[cfg(unix)]
         None => {
             let (used, disk) = (node.size_on_disk(), rustix::fs::statvfs(&node.config().node.data_dir));
+            // Some file systems report no sizes at all.
+            let disk = disk.ok().filter(|disk| disk.f_blocks > 0);
             (used, disk.map_or(u64::MAX, |disk| used.saturating_add(disk.f_bavail.saturating_mul(disk.f_frsize))))
         }
     };

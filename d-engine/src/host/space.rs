@@ -85,7 +85,7 @@ impl SpaceTrend {
         let mut free = BTreeMap::new();
         for part in PARTS {
             let path = data_dir.join(part);
-            if let (Ok(found), Some([_, bytes])) = (fs::metadata(&path), disk_space(&path)) {
+            if let (Ok(found), Some([1..=u64::MAX, bytes])) = (fs::metadata(&path), disk_space(&path)) {
                 free.entry(platform::device(&found)).or_insert(bytes);
             }
         }
