@@ -53,6 +53,9 @@ macro_rules! forward_log_store {
             async fn scrub(&self, scrubber: &mut dyn $crate::Scrubber) -> $crate::Result<()> {
                 self.$field.scrub(scrubber).await
             }
+            fn disk_bytes(&self, range: ::std::ops::RangeInclusive<u64>) -> Option<u64> {
+                self.$field.disk_bytes(range)
+            }
             fn is_in_doubt(&self) -> bool {
                 self.$field.is_in_doubt()
             }

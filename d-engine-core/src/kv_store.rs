@@ -135,6 +135,8 @@ pub trait KvStore: Send + Sync + 'static {
 
     /// Makes every completed write durable. This may cost O(state), because a state machine is flushed only at shutdown and by
     /// policy.
+    ///
+    /// It can run on another thread during a write or another flush. A write that overlaps it must be covered by the next flush.
     fn flush(&self) -> Result<(), Error>;
 
     /// Return true to promise that reads and writes never wait for a device, and wait for other threads only while those copy the
@@ -176,6 +178,20 @@ pub trait KvStore: Send + Sync + 'static {
     /// on disk. Must take constant time and must not block.
     fn memory_bytes(&self) -> Option<u64> {
         None
+    }
+
+    /// Returns the disk space of deleted and overwritten pairs to the file system. The default does nothing.
+    ///
+    /// The node calls this on one background thread, concurrently with all other methods: after a start, and after large deletions.
+    /// `live_bytes` estimates the current keys and values, plus 64 bytes per pair. Return immediately unless the store occupies much
+    /// more than that, and return `Ok` early once `is_cancelled` returns true.
+    ///
+    /// The contents must not change, even after a crash, and writes may wait only briefly. Law: `reclaiming_space_changes_nothing`.
+    ///
+    /// # Errors
+    /// Without room to finish, return [`Error::NoSpace`] before starting. The node retries after any error.
+    fn reclaim_space(&self, _live_bytes: u64, _is_cancelled: &dyn Fn() -> bool) -> Result<(), Error> {
+        Ok(())
     }
 
     /// Reads the stored data to find damage; see [`Scrubber`]. The default scans every pair, unless the store is volatile. Override it

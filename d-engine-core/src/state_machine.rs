@@ -46,7 +46,7 @@ pub const UNNAMED_MACHINE: &str = "custom";
 ///   * for the test suite: [`is_running`](Self::is_running), [`len`](Self::len), [`reset`](Self::reset).
 /// * **Specific to the built-in key-value store:** [`answer`](Self::answer), [`access_control`](Self::access_control),
 ///   [`key_value_counts`](Self::key_value_counts), [`limit_history`](Self::limit_history), [`release_space`](Self::release_space),
-///   [`store_limits`](Self::store_limits).
+///   [`reclaim_space`](Self::reclaim_space), [`store_limits`](Self::store_limits).
 ///
 /// # Example
 ///
@@ -189,6 +189,8 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Makes the state durable. This may cost O(state), because it is called at shutdown and by policy, never per chunk. The
     /// default does nothing, which suits a state machine that is in memory or is durable when [`apply`](StateMachine::apply)
     /// returns.
+    ///
+    /// It can run on another thread during a write or another flush. A write that overlaps it must be covered by the next flush.
     fn flush(&self) -> Result<(), Error> {
         self.wrapped().map_or(Ok(()), StateMachine::flush)
     }
@@ -337,10 +339,15 @@ pub trait StateMachine: Send + Sync + 'static {
     }
 
     /// Frees the memory and disk space that deleted data still occupies. The node calls this on a background thread, while
-    /// entries are being applied, once [`KeyValueCounts::memory_bytes`] has fallen by more than half, or data was deleted while the
+    /// entries are being applied, once [`KeyValueCounts::data_bytes`] has fallen by more than half, or data was deleted while the
     /// disk is nearly full. A key-value store that keeps its data on disk also gets the call after each snapshot. It may cost O(state).
     fn release_space(&self) -> Result<(), Error> {
         self.wrapped().map_or(Ok(()), StateMachine::release_space)
+    }
+
+    /// Calls [`KvStore::reclaim_space`](crate::KvStore::reclaim_space) on the store that holds the key-value data.
+    fn reclaim_space(&self, is_cancelled: &dyn Fn() -> bool) -> Result<(), Error> {
+        self.wrapped().map_or(Ok(()), |inner| inner.reclaim_space(is_cancelled))
     }
 
     /// Returns whether this is the built-in key-value state machine, or a wrapper that keeps its name. The node then decodes commands
@@ -433,6 +440,9 @@ pub struct KeyValueCounts {
     pub watchers: u64,
     /// The estimated heap memory that the state occupies on this node, including history. `None` if the data is kept on disk.
     pub memory_bytes: Option<u64>,
+    /// The estimated size of the keys, values and history, in memory or on disk. `None` while data on disk is being measured, or
+    /// a large deletion is being removed from it.
+    pub data_bytes: Option<u64>,
     /// The estimated size of the history, in bytes.
     pub history_bytes: u64,
     /// Whether the state was restored, and its revision has yet to [jump](crate::KvCommand::Jump).

@@ -110,6 +110,12 @@ pub trait LogStore: Send + Sync + 'static {
         false
     }
 
+    /// Returns the disk space that the stored entries in the range occupy, including headers and padding. It must be quick, and is
+    /// 0 if the range has no stored entries. The node compares it with `snapshot.bytes`. With `None`, it counts the encoded entries.
+    fn disk_bytes(&self, _range: RangeInclusive<u64>) -> Option<u64> {
+        None
+    }
+
     /// Returns the longest entry that the log can hold. The result must not change while the store is open.
     fn store_limits(&self) -> StoreLimits {
         StoreLimits::FULL

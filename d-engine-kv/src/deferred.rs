@@ -102,6 +102,11 @@ impl Deferred {
         }
     }
 
+    /// The estimated size of the pairs that it deletes. Their keys in the store have a prefix of one byte.
+    pub(crate) fn deleted_bytes(&self) -> u64 {
+        self.count * (history_size::PAIR_OVERHEAD + 1) + self.key_bytes + self.record_bytes
+    }
+
     /// The estimated size of its history, if that is kept.
     pub(crate) fn history_bytes(&self) -> Option<u64> {
         self.removal.keeps_history.then(|| history_size::of_revision(self.count, self.key_bytes, self.record_bytes))

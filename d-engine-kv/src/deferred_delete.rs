@@ -202,6 +202,10 @@ impl KvStore for SweptStore {
         self.inner.replace_all_unflushed(sorted)
     }
 
+    fn reclaim_space(&self, live_bytes: u64, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
+        self.inner.reclaim_space(live_bytes, is_cancelled)
+    }
+
     fn memory_bytes(&self) -> Option<u64> {
         self.inner.memory_bytes()
     }

@@ -10,11 +10,11 @@ use crate::past::revision_of;
 use crate::scan::Scan;
 
 /// The bytes that a store needs for a pair, in addition to its key and value.
-const PAIR_OVERHEAD: u64 = 64;
+pub(crate) const PAIR_OVERHEAD: u64 = 64;
 /// The approximate number of parts, which determines how precisely the history can be cut to a size.
 const PARTS: u64 = 1_024;
-/// Bytes of history that one step of a survey reads.
-const SURVEY_STEP_BYTES: u64 = 1 << 20;
+/// Bytes that one step of a survey reads.
+pub(crate) const SURVEY_STEP_BYTES: u64 = 1 << 20;
 
 /// The size of a revision that changed `keys` keys, given the total length of the keys and of their previous records.
 pub(crate) fn of_revision(keys: u64, key_bytes: u64, record_bytes: u64) -> u64 {

@@ -20,6 +20,7 @@
 //! | `0x03` + number | the watch history, saved across a restart; not part of the replicated state |
 //! | `0x04` + revision | the keys that it changed, each prefixed with its length (u32, little-endian) |
 //! | `0x05 "cluster"` | the cluster that the state belongs to (`cluster_label.rs`); not part of the replicated state |
+//! | `0x05 "size"` | the size of the records at the last clean shutdown (`records_size.rs`); not part of the replicated state |
 //! | `0xff` + … | the parts of pairs that exceed the store's limits (`overflow/area.rs`); hidden from all other modules |
 //!
 //! `0x02` and `0x04` hold the history, if it is enabled. In an escaped key, `0x00` becomes `0x00 0xff`, so that keys

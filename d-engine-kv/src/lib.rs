@@ -36,6 +36,7 @@ mod past_range;
 mod query;
 mod record;
 mod record_buffer;
+mod records_size;
 mod removal;
 mod retention;
 mod run;

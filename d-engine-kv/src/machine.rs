@@ -30,6 +30,7 @@ use crate::overflow::OverflowStore;
 use crate::overlay::Deferral;
 use crate::query::{Paging, answer};
 use crate::record::Record;
+use crate::records_size::RecordsSize;
 use crate::retention::Retention;
 use crate::scan::{Present, Scan};
 use crate::snapshot;
@@ -69,6 +70,10 @@ pub struct KvStateMachine {
     /// The estimated size of the stored history, and the limit above which the leader compacts it.
     history_bytes: AtomicU64,
     history_bytes_max: AtomicU64,
+    /// Absent if the store reports its own size. Locked after `applying`.
+    records_size: Option<Mutex<RecordsSize>>,
+    /// The size of the records and the history of a store on disk, as of the last tick.
+    disk_data_bytes: Mutex<Option<u64>>,
     paging: Paging,
     clock: Mutex<Clock>,
     watches: Watches,
@@ -152,6 +157,8 @@ impl KvStateMachine {
             applying,
             history_bytes: AtomicU64::new(0),
             history_bytes_max: AtomicU64::new(u64::MAX),
+            records_size: store.memory_bytes().is_none().then(|| RecordsSize::open(&Present(&*store), &book).into()),
+            disk_data_bytes: Mutex::default(),
             book: BookkeepingCache::new(book),
             clock: Mutex::default(),
             watches: Watches::new(Arc::<SweptStore>::downgrade(&store), Arc::clone(&paging.holds), &book, &saved),
@@ -244,6 +251,9 @@ impl KvStateMachine {
             live.is_labelled = live.cluster.is_some();
             let changes = (&evaluated.changes[..], &evaluated.deferred[..]);
             live.retention.written(removal, changes, (kept, evaluated.book.revision), holds);
+            if let Some(size) = &self.records_size {
+                lock(size).written(before.revision, &evaluated.book, &evaluated.changes, &evaluated.deferred);
+            }
             self.restart_leases(&mut live.tables);
             if live.tables.settings.jump != jump_before
                 && let Some(Jump::To(revision)) = live.tables.settings.jump
@@ -268,7 +278,33 @@ impl KvStateMachine {
             (Ok(has_deletions), Ok(has_history)) => has_deletions || has_history,
             _ => false,
         };
-        self.has_background_work.store(has_more, Ordering::Relaxed);
+        let is_measuring = self.measure_data().unwrap_or(false);
+        self.has_background_work.store(has_more || is_measuring, Ordering::Relaxed);
+    }
+
+    /// Publishes the size of the data on disk, and returns whether some records have yet to be measured.
+    fn measure_data(&self) -> Result<bool> {
+        let Some(size) = &self.records_size else { return Ok(false) };
+        let (live, mut size) = (read_lock(&self.applying), lock(size));
+        let is_settled = !live.stale && !self.store.has_pending();
+        if is_settled {
+            size.survey(&Present(&*self.store), &self.book.now())?;
+        }
+        let records = size.bytes().filter(|_| is_settled && live.retention.is_measured());
+        *lock(&self.disk_data_bytes) = records.map(|bytes| bytes + live.retention.bytes());
+        Ok(is_settled && size.bytes().is_none())
+    }
+
+    fn data_bytes(&self) -> Option<u64> {
+        self.store.memory_bytes().or_else(|| *lock(&self.disk_data_bytes))
+    }
+
+    /// Saves the size of the records. After an error, the next start measures them.
+    fn save_records_size(&self) {
+        let live = write_lock(&self.applying);
+        if let Some(batch) = self.records_size.as_ref().filter(|_| !live.stale).and_then(|size| lock(size).to_batch()) {
+            let _ = self.store.write(batch);
+        }
     }
 
     /// Runs some steps of the pending large deletions, and returns whether any work remains.
@@ -348,6 +384,9 @@ impl KvStateMachine {
         live.tables = Tables::load(&Present(&*self.store))?;
         live.tables.access.show(&self.access);
         self.paging.clear();
+        if let Some(size) = &self.records_size {
+            *lock(size) = RecordsSize::unknown(&book);
+        }
         live.retention = Retention::new(live.tables.settings.history, book.revision, &self.paging.holds);
         self.show_counts(live);
         live.stale = false;
@@ -606,12 +645,17 @@ impl StateMachine for KvStateMachine {
         // Released versions cannot open a store with pending deletions.
         while self.sweep(&|| true)? {}
         self.save_history();
+        self.save_records_size();
         self.store.flush()
     }
 
     fn release_space(&self) -> Result<(), Error> {
         self.watches.release_large();
         self.store.flush()
+    }
+
+    fn reclaim_space(&self, is_cancelled: &dyn Fn() -> bool) -> Result<(), Error> {
+        self.data_bytes().map_or(Ok(()), |bytes| self.store.reclaim_space(bytes, is_cancelled))
     }
 
     fn scrub(&self, scrubber: &mut dyn d_engine_core::Scrubber) -> Result<(), Error> {
@@ -681,6 +725,7 @@ impl StateMachine for KvStateMachine {
         counts.has_background_work = self.has_background_work.load(Ordering::Relaxed);
         counts.watchers = self.watches.count();
         counts.memory_bytes = self.store.memory_bytes();
+        counts.data_bytes = self.data_bytes();
         Some(counts)
     }
 

@@ -181,6 +181,10 @@ impl KvStore for OverflowStore {
         self.replace(sorted, |pairs| self.inner.replace_all_unflushed(pairs))
     }
 
+    fn reclaim_space(&self, live_bytes: u64, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
+        self.inner.reclaim_space(live_bytes, is_cancelled)
+    }
+
     fn memory_bytes(&self) -> Option<u64> {
         self.inner.memory_bytes()
     }

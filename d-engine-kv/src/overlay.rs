@@ -21,6 +21,8 @@ use crate::scan::{Present, Scan};
 
 /// The maximum number of deletions that one chunk defers.
 const DEFERRED_MAX: usize = 128;
+/// A range with more bytes is deferred in a store on disk, because deleting it directly loads all its records into memory.
+const DIRECT_BYTES_MAX: usize = 32 << 20;
 
 /// When a chunk defers a deletion (`deferred_delete.rs`). This affects its cost, but never its result.
 #[derive(Clone, Copy)]
@@ -432,11 +434,14 @@ impl<'a> Overlay<'a> {
     /// The places of the existing keys of a range, in key order; `None` if the chunk [defers](Overlay::defers) their deletion.
     pub(crate) fn existing(&mut self, range: StoreRange) -> Result<Option<Vec<usize>>> {
         let (mut found, limit) = (Vec::new(), self.direct_keys_max());
+        let is_bounded = limit < usize::MAX && self.store.memory_bytes().is_none();
+        let (mut bytes, bytes_max) = (0, if is_bounded { DIRECT_BYTES_MAX } else { usize::MAX });
         self.walk(range, Direction::Forward).each(&mut |key, record| {
+            bytes += record.bytes().len();
             found.push((key, record));
-            Ok(found.len() <= limit)
+            Ok(found.len() <= limit && bytes <= bytes_max)
         })?;
-        if self.defers(found.len()) {
+        if self.defers(if bytes > bytes_max { usize::MAX } else { found.len() }) {
             return Ok(None);
         }
         self.has_scanned = true;

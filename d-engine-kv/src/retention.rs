@@ -76,6 +76,11 @@ impl Retention {
         self.size.total()
     }
 
+    /// Whether [`bytes`](Self::bytes) includes the history that the store had when it was opened.
+    pub(crate) fn is_measured(&self) -> bool {
+        !self.size.is_surveying()
+    }
+
     /// Adds the removal of some compacted history to the batch of a chunk. Chunks remove more than they add, so that removal
     /// keeps up with any load. Pass the result to [`written`](Self::written) once the batch is written.
     pub(crate) fn plan_with_chunk(

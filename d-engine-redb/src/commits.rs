@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use d_engine_core::{Direction, Error, KeyRange, Result, WriteBatch};
 
+use crate::changed::Changed;
 use crate::directory::Directory;
 use crate::layers::Layers;
 use crate::tree::Tree;
@@ -44,6 +45,8 @@ struct State {
     failure: Option<String>,
     /// That failure, until a caller has received it.
     unreported: Option<Error>,
+    /// Present while a copy of the store follows the writes.
+    changed: Option<Changed>,
 }
 
 impl Commits {
@@ -70,6 +73,7 @@ impl Commits {
                 Err(error) => return Err(error),
             }
         }
+        writer.state.changed.take_if(|changed| !changed.add(&batch));
         unpoisoned(self.current().recent.write()).add(batch);
         Ok(())
     }
@@ -110,7 +114,8 @@ impl Commits {
         let _ = thread.map(JoinHandle::join);
     }
 
-    fn writer(&self) -> Result<Writer<'_>> {
+    /// Keeps all other writers out. A commit may be in progress.
+    pub(crate) fn writer(&self) -> Result<Writer<'_>> {
         let state = self.state.lock().map_err(|_| panicked())?;
         let mut writer = Writer { commits: self, state };
         writer.check().map(|()| writer)
@@ -171,6 +176,11 @@ impl Writer<'_> {
         let tree = tree.inspect_err(|error| self.state.failure = Some(error.to_string()))?;
         self.publish(Layers::on(tree));
         Ok(())
+    }
+
+    /// The keys that have been written since this was set. It becomes `None` if they are too many.
+    pub(crate) fn changed(&mut self) -> &mut Option<Changed> {
+        &mut self.state.changed
     }
 
     /// Begins a commit, and returns false if there is nothing to commit.

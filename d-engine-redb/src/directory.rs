@@ -58,6 +58,12 @@ impl Directory {
         self.path.join(STORE)
     }
 
+    /// The disk space of the store's file.
+    pub(crate) fn store_bytes(&self) -> Result<u64> {
+        let file = self.locate(STORE).and_then(fs::metadata).map_err(self.failed("measuring the store"))?;
+        Ok(d_engine_core::platform::allocated_bytes(&file))
+    }
+
     /// Opens the store's file, or returns `None` if the directory has never had one.
     pub(crate) fn store(&self) -> Result<Option<File>> {
         let path = self.store_path();
@@ -129,7 +135,8 @@ impl Directory {
     pub(crate) fn check_space(&self, bytes: u64) -> Result<()> {
         let space = rustix::fs::fstatvfs(&self.handle).map_err(io::Error::from);
         let space = space.map_err(self.failed("checking the free space"))?;
-        if space.f_bavail.saturating_mul(space.f_frsize) < bytes + RESERVE_BYTES {
+        // Some file systems report no sizes at all.
+        if space.f_blocks > 0 && space.f_bavail.saturating_mul(space.f_frsize) < bytes + RESERVE_BYTES {
             return Err(Error::NoSpace { doing: format!("writing to {}", self.path.display()) });
         }
         Ok(())

@@ -1,9 +1,12 @@
 //! The key-value store: recent writes in memory, on top of the latest commit.
 
+mod reclaim;
+
 use std::fmt;
 use std::ops::Bound;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 
 use d_engine_core::{Bytes, Direction, Error, KeyRange, KvStore, KvView, Result, Scrubber, WriteBatch, scrub_pairs};
 use redb::StorageBackend;
@@ -13,8 +16,8 @@ use crate::commits::{Commits, Writer};
 use crate::directory::Directory;
 use crate::layers::View;
 use crate::pages::Scrubbed;
-use crate::recent;
 use crate::tree::{Pair, Settings, Tree};
+use crate::{recent, unpoisoned};
 
 /// The cache of a replacement while it is written. The store that it replaces still has its own.
 const REPLACEMENT_CACHE_BYTES: usize = 8 << 20;
@@ -29,6 +32,10 @@ const REWRITE_BYTES_MIN: u64 = 4 << 20;
 pub struct RedbKvStore {
     commits: Arc<Commits>,
     settings: Settings,
+    /// Held by a call that may replace the file. It is locked before the writer, so that waiting for it blocks no write.
+    replacing: Mutex<()>,
+    /// The calls of `replace_all` that wait for `replacing`. They make a copy of the current contents pointless.
+    waiting_replacements: AtomicUsize,
 }
 
 impl RedbKvStore {
@@ -40,7 +47,8 @@ impl RedbKvStore {
             None => replace_file(&directory, settings, &mut std::iter::empty())?,
         };
         directory.mark_used()?;
-        Ok(Self { commits: Commits::new(tree, directory, recent::bytes_max(settings.cache_bytes)), settings })
+        let commits = Commits::new(tree, directory, recent::bytes_max(settings.cache_bytes));
+        Ok(Self { commits, settings, replacing: Mutex::default(), waiting_replacements: AtomicUsize::new(0) })
     }
 
     fn view(&self) -> View {
@@ -55,6 +63,7 @@ impl RedbKvStore {
 
     /// Checks a step of the scrub again while nothing is written, and replaces the file if it is damaged. Returns the damage.
     fn repair(&self, step: usize) -> Result<Option<Error>> {
+        let _replacing = unpoisoned(self.replacing.lock());
         let mut writer = self.commits.exclusive()?;
         let Scrubbed::Damaged(damage) = self.commits.current().tree.pages().scrub(step) else { return Ok(None) };
         let kept = self.commits.directory.keep_damaged();
@@ -97,12 +106,16 @@ impl KvStore for RedbKvStore {
     }
 
     fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<Pair>>) -> Result<()> {
+        self.waiting_replacements.fetch_add(1, Ordering::Relaxed);
+        let _replacing = unpoisoned(self.replacing.lock());
+        self.waiting_replacements.fetch_sub(1, Ordering::Relaxed);
         self.replace(&mut self.commits.exclusive()?, sorted)
     }
 
     /// If the range holds at least a quarter of the keys, copies the other keys to a new file. This is faster than deleting, and
     /// returns the space to the file system.
     fn delete_range(&self, range: KeyRange<'_>) -> Result<()> {
+        let _replacing = unpoisoned(self.replacing.lock());
         let mut writer = self.commits.exclusive()?;
         if self.scan(range, 1, Direction::Forward)?.is_empty() {
             return Ok(());
@@ -123,6 +136,13 @@ impl KvStore for RedbKvStore {
         }
         self.commits.directory.check_space(0)?;
         writer.advance(tree.delete(range))
+    }
+
+    /// Copies the pairs to a new file while writes continue.
+    fn reclaim_space(&self, live_bytes: u64, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
+        let _replacing = unpoisoned(self.replacing.lock());
+        let must_stop = || is_cancelled() || self.waiting_replacements.load(Ordering::Relaxed) > 0;
+        reclaim::run(self, live_bytes, &must_stop)
     }
 
     /// Verifies the pages that may be cached by reading them from the file, and all other pages by scanning the pairs. If every pair is
@@ -170,13 +190,16 @@ fn replace_file(
         let tree = Tree::open(file, directory.store_path(), settings)?;
         directory.install_replacement().map(|()| tree)
     };
-    replace().map_err(|error| {
-        directory.discard_replacement();
-        match error {
-            Error::Io { doing, source } => Error::refused(doing, source),
-            error => error,
-        }
-    })
+    replace().map_err(|error| abandon(directory, error))
+}
+
+/// Removes a replacement that has failed, which leaves the store unchanged.
+fn abandon(directory: &Directory, error: Error) -> Error {
+    directory.discard_replacement();
+    match error {
+        Error::Io { doing, source } => Error::refused(doing, source),
+        error => error,
+    }
 }
 
 /// Writes the pairs in commits of bounded size, so that memory use does not depend on their number.

@@ -115,7 +115,8 @@ impl Directory {
         let found = rustix::fs::statvfs(&self.path).map_err(|error| {
             Error::io(format!("checking the free space in {}", self.open.path().display()), error.into())
         })?;
-        if found.f_bavail.saturating_mul(found.f_frsize) >= bytes {
+        // Some file systems report no sizes at all.
+        if found.f_blocks == 0 || found.f_bavail.saturating_mul(found.f_frsize) >= bytes {
             return Ok(());
         }
         Err(Error::NoSpace { doing: format!("{doing} in {}", self.open.path().display()) })

@@ -181,6 +181,17 @@ impl KvStore for RocksKvStore {
         Ok(true)
     }
 
+    /// Compacts the table files, one key range at a time.
+    fn reclaim_space(&self, live_bytes: u64, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
+        let generation = self.current();
+        let must_stop = || is_cancelled() || self.current().number() != generation.number();
+        if crate::reclaim::compact(generation.db(), &self.directory, &self.failures, live_bytes, &must_stop)? {
+            // RocksDB reports a failed compaction only to the next write or flush.
+            self.flush()?;
+        }
+        Ok(())
+    }
+
     /// Verifies the manifest and the table files, bypassing RocksDB's block cache.
     fn scrub(&self, scrubber: &mut dyn Scrubber) -> Result<(), Error> {
         let mut from = Some(Vec::new());

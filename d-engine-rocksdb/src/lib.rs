@@ -31,6 +31,7 @@ mod manifest;
 mod meta_store;
 mod multi_get;
 mod options;
+mod reclaim;
 mod scrub;
 
 pub use backend::RocksDb;

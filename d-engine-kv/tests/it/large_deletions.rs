@@ -220,3 +220,29 @@ fn leases_with_many_keys_expire_over_several_ticks() {
     });
     assert_eq!(keys_left.collect::<Vec<_>>(), [3_600, 0]);
 }
+
+#[test]
+fn the_counted_size_of_the_data_equals_the_measured_one() {
+    let size = |machine: &KvStateMachine| machine.key_value_counts().unwrap().data_bytes;
+    let tick = |machine: &KvStateMachine| {
+        machine.leadership(false, Duration::ZERO);
+        size(machine)
+    };
+    let settled = |machine: &KvStateMachine| (0..100).find_map(|_| tick(machine)).unwrap();
+    // Large deletions before, after and across the position of a survey.
+    for prefix in ["large/000", "large/05", "large/0"] {
+        let store = TestStore::with_views();
+        let full = settled(&filled(&store, put("other", "value"), &[7; 400]));
+        assert!((400..600).contains(&(full / KEYS as u64)), "{full}");
+
+        let machine = machine_on(store.clone()).with_direct_deletions_max(64);
+        assert_eq!(tick(&machine), None, "the survey takes several steps");
+        let delete = KvCommand::DeleteRange(KvDelete::new(KeySpan::prefix(prefix), false));
+        let chunk = [put(&key(1), "short"), put(&key(KEYS - 1), ""), delete, put(&key(2), "again")];
+        outcomes(&machine, machine.last_applied().index + 1, &chunk);
+        let counted = settled(&machine);
+        assert_eq!(counted, settled(&machine_on(store.clone())), "{prefix}");
+        machine.flush().unwrap();
+        assert_eq!(tick(&machine_on(store)), Some(counted), "a clean shutdown spares the survey");
+    }
+}

@@ -209,3 +209,43 @@ fn a_log_in_redb_stays_there_even_if_its_file_is_lost() {
     assert!(matches!(Redb::open_log(dir.path(), &options), Err(Error::Corrupt { .. })));
     assert!(!dir.path().join("wal").exists());
 }
+
+#[test]
+fn reclaiming_follows_the_writes_and_a_crash_at_any_step_keeps_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, file) = (open(dir.path()), dir.path().join("store"));
+    put(&store, pairs(0..160, 120_000));
+    store.flush().unwrap();
+    let mut batch = WriteBatch::new();
+    (40..159).for_each(|key| batch.delete(vec![key]));
+    store.write(batch).unwrap();
+    let after_a_crash = || {
+        let crashed = tempfile::tempdir().unwrap();
+        for file in fs::read_dir(dir.path()).unwrap().map(Result::unwrap) {
+            fs::copy(file.path(), crashed.path().join(file.file_name())).unwrap();
+        }
+        contents(&open(crashed.path()))
+    };
+    store.reclaim_space(0, &|| true).unwrap();
+    assert!(disk_bytes(&file) > 16 << 20 && !dir.path().join("store.new").exists());
+
+    let steps = std::cell::RefCell::new(Vec::new());
+    let between_steps = || {
+        // Keys on both sides of the copy's position.
+        let (step, mut batch) = (steps.borrow().len() as u8, WriteBatch::new());
+        for key in [step, 37 + step] {
+            batch.delete(vec![key]);
+            batch.put(vec![key, 0], "new");
+        }
+        store.write(batch).unwrap();
+        store.flush().unwrap();
+        assert!(after_a_crash() == contents(&store));
+        put(&store, pairs(10..11, step.into()));
+        steps.borrow_mut().push(contents(&store));
+        false
+    };
+    store.reclaim_space(0, &between_steps).unwrap();
+    let [_, _, last] = &steps.into_inner()[..] else { panic!("expected two parts and the last round") };
+    assert!(contents(&store) == *last && after_a_crash() == *last);
+    assert!(disk_bytes(&file) < 8 << 20);
+}

@@ -79,6 +79,7 @@ macro_rules! __kv_store_laws {
                 a_second_open_is_locked
                 random_histories_match_the_model
                 sizes_up_to_the_limits_are_stored
+                reclaiming_space_changes_nothing
                 concurrent_calls_match_the_model
             }
             crash_laws {

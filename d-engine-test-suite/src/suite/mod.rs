@@ -48,8 +48,12 @@ pub trait Suite<B: Sync> {
 }
 
 /// The laws that follow the basic ones. Once a law has failed, they would only find the same fault in a more complex case.
-const SEARCHES: [&str; 3] =
-    ["random_histories_match_the_model", "sizes_up_to_the_limits_are_stored", "concurrent_calls_match_the_model"];
+const SEARCHES: [&str; 4] = [
+    "random_histories_match_the_model",
+    "sizes_up_to_the_limits_are_stored",
+    "reclaiming_space_changes_nothing",
+    "concurrent_calls_match_the_model",
+];
 
 /// Laws that are checked at the same time. They wait for other processes and for disks more than they compute.
 const AT_ONCE: usize = 6;

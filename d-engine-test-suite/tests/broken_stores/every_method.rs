@@ -84,6 +84,7 @@ spy! { LogStore on Arc<dyn LogStore> {
     is_write_durable() -> bool;
     store_limits() -> StoreLimits;
     is_in_doubt() -> bool;
+    disk_bytes(range: RangeInclusive<u64>) -> Option<u64>;
 } {
     persist_entries(entries: Vec<Entry>) -> Result<()>;
     entry(index: u64) -> Result<Option<Entry>>;
@@ -128,6 +129,7 @@ spy! { KvStore on MemKvStore {
     copies_short_values() -> bool;
     get_many(keys: &[Bytes]) -> Result<Vec<Option<Bytes>>>;
     memory_bytes() -> Option<u64>;
+    reclaim_space(live_bytes: u64, is_cancelled: &dyn Fn() -> bool) -> Result<()>;
     scrub(scrubber: &mut dyn Scrubber) -> Result<()>;
     store_limits() -> StoreLimits;
     is_volatile() -> bool;
@@ -165,6 +167,7 @@ spy! { StateMachine on KvStateMachine {
     store_limits() -> StoreLimits;
     limit_history(bytes: u64);
     release_space() -> Result<()>;
+    reclaim_space(is_cancelled: &dyn Fn() -> bool) -> Result<()>;
     is_key_value() -> bool;
 } {
     apply(chunk: Vec<Entry>) -> Result<Vec<ApplyResult>>;

@@ -190,6 +190,10 @@ impl KvStore for SealingStore {
         self.change(|| self.store.flush())
     }
 
+    fn reclaim_space(&self, live_bytes: u64, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
+        self.change(|| self.store.reclaim_space(live_bytes, is_cancelled))
+    }
+
     fn memory_bytes(&self) -> Option<u64> {
         self.store.memory_bytes()
     }

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 
 use super::{KvStoreBuilder, fresh};
-use crate::kv_store_test::reference::{Store, histories, races, sizes};
+use crate::kv_store_test::reference::{Store, histories, races, reclaim, sizes};
 use crate::model::{Checked, Place};
 use crate::reopen::open_again;
 use crate::suite::law::{LawResult, Why};
@@ -21,6 +21,11 @@ pub async fn sizes_up_to_the_limits_are_stored<B: KvStoreBuilder>(builder: &B) -
 /// A read that overlaps any write sees the store before or after it, a scrub finds no damage, and a flush loses no write.
 pub async fn concurrent_calls_match_the_model<B: KvStoreBuilder>(builder: &B) -> LawResult {
     races::check(builder).await
+}
+
+/// After a large deletion, `reclaim_space` keeps the contents, open views and concurrent writes, whether or not it is cancelled.
+pub async fn reclaiming_space_changes_nothing<B: KvStoreBuilder>(builder: &B) -> LawResult {
+    reclaim::check(builder).await
 }
 
 #[async_trait]

@@ -2,6 +2,7 @@
 
 pub(super) mod histories;
 pub(super) mod races;
+pub(super) mod reclaim;
 mod revisions;
 pub(super) mod sizes;
 

@@ -58,7 +58,8 @@ pub(super) fn scrub(machine: &dyn StateMachine, cancels: bool) -> Checked {
 
 pub(super) fn release_space(why: Why, machine: &dyn StateMachine) -> Checked {
     machine.limit_history(1 << 20);
-    why.ok("release_space()", machine.release_space())
+    why.ok("release_space()", machine.release_space())?;
+    why.ok("reclaim_space()", machine.reclaim_space(&|| false))
 }
 
 /// A watch starts and is cancelled. The suite knows the requests of the built-in store only.
