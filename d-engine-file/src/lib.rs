@@ -68,7 +68,7 @@ const WAL: &str = "wal";
 pub struct FileStorageOptions {
     /// Bytes of the first segment; each next one is twice as long. Rounded to pages of 4 KiB.
     pub segment_bytes_min: u64,
-    /// The maximum size of a segment, unless a single batch is larger. It is capped at 1 GiB, and at 1/32 of the file system.
+    /// The maximum size of a segment, unless a single batch is larger. It is capped at 1 GiB, and at 1/64 of the free space.
     pub segment_bytes_max: u64,
     /// Bytes of memory for the newest entries, which are read from there.
     pub tail_cache_bytes: usize,
@@ -112,13 +112,6 @@ impl FileStorageOptions {
         let segment_bytes_max = bounded(self.segment_bytes_max).max(segment_bytes_min);
         Self { segment_bytes_min, segment_bytes_max, ..self.clone() }
     }
-
-    /// Even an empty log can hold two whole segments, the active one and the next. On a small disk, they would take the space that
-    /// the node needs to resume writes, and no delete would return it.
-    fn within(&self, volume_bytes: Option<u64>) -> Self {
-        let share = volume_bytes.map_or(u64::MAX, |bytes| bytes / 32);
-        Self { segment_bytes_max: self.segment_bytes_max.min(share), ..self.clone() }
-    }
 }
 
 /// The Raft log and the hard state of one data directory.
@@ -145,8 +138,7 @@ impl FileStorageEngine {
     /// # Errors
     /// As [`FileStorageEngine::open`].
     pub fn open_with(dir: impl AsRef<Path>, options: &FileStorageOptions) -> Result<Self> {
-        let options = options.within(vfs::volume_bytes(dir.as_ref()));
-        Self::open_on(Arc::new(PinnedDisk::at(dir.as_ref())), dir, &options)
+        Self::open_on(Arc::new(PinnedDisk::at(dir.as_ref())), dir, options)
     }
 
     /// [`FileStorageEngine::open_with`] on another file system, for tests that inject faults.

@@ -5,19 +5,20 @@
 //! * It saves the synced position in the state file 50 to 100 ms after the last flush.
 //! * It checks that the active segment's file has not been deleted.
 //! * It frees entries evicted from the cache, and closes the files of removed segments.
-//! * It removes the spare files of an idle log.
+//! * It removes the spare files of an idle log, and the prepared files that the free space no longer allows.
 //!
 //! The log store owns and joins it. It never writes to a file that has the name of a segment.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use d_engine_core::sync::{lock, unpoisoned};
 use d_engine_core::{Error, Result};
 
 use crate::format::segment::Position;
+use crate::log::allowance::Allowance;
 use crate::log::cache::Cached;
 use crate::log::files::LogFiles;
 use crate::log::index::Segment;
@@ -26,6 +27,9 @@ use crate::vfs::VfsFile;
 
 /// The synced position is checked at this interval, and saved in the state file once it has not changed between two checks.
 const REST: Duration = Duration::from_millis(50);
+
+/// The interval at which prepared files are compared with the free space.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// When appends are at least this large, the next segment is allocated instead of zero-filled. Zero-filling would
 /// double the bytes written, while the journal commit on first use of an allocated extent is cheap compared with such a
@@ -66,6 +70,8 @@ struct State {
     spares: Vec<Prepared>,
     /// The last attempt ran out of space, so purged segments are removed instead of recycled.
     is_full: bool,
+    /// When the prepared files were last compared with the free space. `None` makes that due.
+    reviewed_at: Option<Instant>,
     /// The state file lacks the position of the last flush.
     unsaved: bool,
     /// The position is saved without waiting for a pause in the flushes.
@@ -96,8 +102,9 @@ impl Background {
         Ok(Self { requests, wal, thread: Some(thread) })
     }
 
-    /// Requests a segment of `length` bytes. [`Background::allow`] paces its preparation.
+    /// Requests a segment of `length` bytes, or less if space is low. [`Background::allow`] paces its preparation.
     pub(crate) fn request(&self, length: u64) {
+        let length = length.min(Allowance::of(&self.wal).length_max());
         let mut state = lock(&self.requests.state);
         if state.wanted.is_none() && state.ready.is_none() {
             state.wanted = Some(length);
@@ -130,6 +137,13 @@ impl Background {
     /// # Errors
     /// The same as [`Background::take`].
     pub(crate) fn take_short(&self, length: u64) -> Result<Prepared> {
+        // This may be the purge that ends a shortage, and an active segment cannot be given back.
+        let allowance = Allowance::of(&self.wal);
+        let mut state = lock(&self.requests.state);
+        state.reviewed_at = None;
+        let excess = state.take_excess_ready(allowance);
+        drop(state);
+        excess.into_iter().for_each(|prepared| self.wal.discard(&prepared));
         self.wait_for(|requested| requested.min(STEP).max(length))
     }
 
@@ -180,7 +194,9 @@ impl Background {
     }
 
     pub(crate) fn add_spare(&self, spare: Prepared) {
-        lock(&self.requests.state).spares.push(spare);
+        let mut state = lock(&self.requests.state);
+        state.spares.push(spare);
+        state.reviewed_at = None;
         self.requests.changed.notify_all();
     }
 
@@ -240,12 +256,28 @@ impl Drop for Background {
     }
 }
 
+impl State {
+    fn take_excess_ready(&mut self, allowance: Allowance) -> Option<Prepared> {
+        self.ready.take_if(|ready| ready.as_ref().is_ok_and(|ready| allowance.is_exceeded_by(ready)))?.ok()
+    }
+}
+
 fn run(files: &LogFiles, requests: &Requests) {
     let _ended = Ended(requests);
     let mut partial: Option<Prepared> = None;
     let mut seen = Position::default();
     let mut state = lock(&requests.state);
     while !state.stop {
+        if state.reviewed_at.is_none_or(|at| at.elapsed() >= REVIEW_INTERVAL) {
+            state.reviewed_at = Some(Instant::now());
+            drop(state);
+            remove_excess(files, requests, &mut partial);
+            state = lock(&requests.state);
+            // Not `continue`: on a slow disk, the next review would be due already.
+            if state.stop {
+                break;
+            }
+        }
         let can_help = state.urgent && state.wanted.is_some() && !state.spares.is_empty();
         // Release these first, because a new segment may need their space.
         let has_unused = !state.discarded.is_empty() || !state.removed.is_empty();
@@ -309,12 +341,36 @@ fn run(files: &LogFiles, requests: &Requests) {
                     state = lock(&requests.state);
                 }
             }
+            _ if partial
+                .iter()
+                .chain(state.ready.iter().flatten())
+                .any(|it| Allowance::SMALLEST.is_exceeded_by(it)) =>
+            {
+                state = unpoisoned(requests.changed.wait_timeout(state, REVIEW_INTERVAL)).0;
+            }
             _ => state = unpoisoned(requests.changed.wait(state)),
         }
     }
     for prepared in partial.iter().chain(state.ready.iter().flatten()) {
         files.wal.discard_if_new(prepared);
     }
+}
+
+/// Removes the prepared files that the free space no longer allows, and shortens the next segment.
+fn remove_excess(files: &LogFiles, requests: &Requests, partial: &mut Option<Prepared>) {
+    let allowance = Allowance::of(&files.wal);
+    let mut state = lock(&requests.state);
+    let mut excess: Vec<_> = state.spares.extract_if(.., |spare| !allowance.keeps_spare(spare)).collect();
+    excess.extend(partial.take_if(|partial| allowance.is_exceeded_by(partial)));
+    // An append that is waiting may need a longer segment.
+    if !state.urgent {
+        let ready = state.take_excess_ready(allowance);
+        let wanted = state.wanted.or(ready.as_ref().map(|ready| ready.length));
+        state.wanted = wanted.map(|length| length.min(allowance.length_max()));
+        excess.extend(ready);
+    }
+    drop(state);
+    excess.into_iter().for_each(|prepared| files.wal.discard(&prepared));
 }
 
 /// Wakes the waiting callers when the thread exits, even if it panics.

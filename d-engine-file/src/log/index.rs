@@ -307,6 +307,26 @@ impl LogIndex {
         Some(Stored { sequence: *sequence, file, packs, spans })
     }
 
+    /// The distance on disk from the end of the entry before the range to the end of its last entry. `None` if entries are compressed.
+    ///
+    /// `length` returns the length of a sealed segment, whose unused end counts towards the next entry.
+    pub(crate) fn disk_bytes(&self, range: RangeInclusive<u64>, length: impl Fn(&Segment) -> u64) -> Option<u64> {
+        let (first, last) = ((*range.start()).max(self.floor.index + 1), (*range.end()).min(self.last_index()));
+        if first > last {
+            return Some(0);
+        }
+        let skipped = self.segments.partition_point(|segment| segment.next() < first);
+        let bytes = |segment: &Segment| {
+            let end_of = |index: u64| {
+                let span = segment.spans.get(index.checked_sub(segment.first)? as usize)?;
+                Some(u64::from(span.offset) + u64::from(span.len))
+            };
+            let (from, to) = (end_of(first - 1).unwrap_or(0), end_of(last).unwrap_or_else(|| length(segment)));
+            segment.packs.is_empty().then_some(to.saturating_sub(from))
+        };
+        self.segments.range(skipped..).take_while(|segment| segment.first <= last).map(bytes).sum()
+    }
+
     /// The term runs that cover indexes `first..=last`.
     pub(crate) fn runs_of(&self, first: u64, last: u64) -> &[LogId] {
         let begin = self.runs.partition_point(|run| run.index <= first).saturating_sub(1);

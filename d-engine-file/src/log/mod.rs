@@ -4,6 +4,7 @@
 //! order is writer, syncing, index.
 
 pub(crate) mod active;
+mod allowance;
 pub(crate) mod background;
 pub(crate) mod cache;
 pub(crate) mod files;
@@ -292,6 +293,10 @@ impl LogStore for FileLogStore {
 
     fn purged(&self) -> LogId {
         self.index().purged()
+    }
+
+    fn disk_bytes(&self, range: RangeInclusive<u64>) -> Option<u64> {
+        self.index().disk_bytes(range, |segment| segment.file.len().unwrap_or(segment.end))
     }
 
     /// Writes a single batch, so the replacement is atomic for both readers and crash recovery.

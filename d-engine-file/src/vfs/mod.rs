@@ -15,7 +15,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use os_disk::OsDisk;
-pub(crate) use os_disk::volume_bytes;
 pub(crate) use pinned_disk::PinnedDisk;
 pub use read_only::ReadOnlyDisk;
 
@@ -136,6 +135,11 @@ pub trait Vfs: Debug + Send + Sync {
     /// Makes a directory readable by its owner alone; earlier versions made them readable by all.
     fn make_private(&self, _path: &Path) -> io::Result<()> {
         Ok(())
+    }
+
+    /// The free space of the file system that holds the directory `path`, if it is known.
+    fn free_bytes(&self, _path: &Path) -> Option<u64> {
+        None
     }
 
     /// Locks `path`, made if needed, against every other process and handle; `None` if it is locked.

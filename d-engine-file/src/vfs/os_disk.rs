@@ -53,21 +53,15 @@ impl Vfs for OsDisk {
         directory::make_private(path)
     }
 
+    #[cfg(unix)]
+    fn free_bytes(&self, path: &Path) -> Option<u64> {
+        let space = rustix::fs::statvfs(path).ok().filter(|space| space.f_blocks > 0)?;
+        Some(space.f_bavail.saturating_mul(space.f_frsize))
+    }
+
     fn try_lock(&self, path: &Path) -> io::Result<Option<Box<dyn VfsLock>>> {
         Ok(FileLock::try_new(path)?.map(|lock| Box::new(lock) as _))
     }
-}
-
-/// The size of the file system that holds `path`, or will hold it once it is created. `None` if it reports no size.
-#[cfg(unix)]
-pub(crate) fn volume_bytes(path: &Path) -> Option<u64> {
-    let space = std::path::absolute(path).ok()?.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;
-    Some(space.f_blocks.saturating_mul(space.f_frsize)).filter(|bytes| *bytes > 0)
-}
-
-#[cfg(not(unix))]
-pub(crate) fn volume_bytes(_: &Path) -> Option<u64> {
-    None
 }
 
 #[derive(Debug)]

@@ -59,6 +59,10 @@ impl Vfs for PinnedDisk {
         OsDisk.make_private(&self.0.locate(path)?)
     }
 
+    fn free_bytes(&self, path: &Path) -> Option<u64> {
+        OsDisk.free_bytes(&self.0.locate(path).ok()?)
+    }
+
     fn try_lock(&self, path: &Path) -> io::Result<Option<Box<dyn VfsLock>>> {
         OsDisk.try_lock(&self.0.locate(path)?)
     }

@@ -183,3 +183,20 @@ fn what_a_file_held_as_another_segment_never_comes_back() {
         }
     }
 }
+
+#[test]
+fn the_disk_space_of_entries_adds_up_to_that_of_their_segments() {
+    let dir = scratch();
+    let log = open(dir.path());
+    let mut sum = 0;
+    for index in 1..=20 {
+        now(log.persist_entries(vec![long_entry(index, 1, 10)])).unwrap();
+        now(log.flush()).unwrap();
+        sum += log.disk_bytes(index..=index).unwrap();
+    }
+    drop(log);
+    assert_eq!(open(dir.path()).disk_bytes(0..=u64::MAX), Some(sum));
+    let lengths: Vec<_> = segments(dir.path()).iter().map(|path| path.metadata().unwrap().len()).collect();
+    let all: u64 = lengths.iter().sum();
+    assert!(lengths.len() > 2 && (all - lengths[lengths.len() - 1]..=all).contains(&sum), "{sum} of {lengths:?}");
+}
