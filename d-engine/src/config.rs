@@ -27,6 +27,7 @@ mod problem;
 mod sections;
 mod seeds;
 mod shared;
+mod snapshot_entries;
 mod syntax_hints;
 mod template;
 mod tls;
@@ -105,6 +106,8 @@ pub struct NodeConfig {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Unlisted {
     pub(crate) id_origin: IdOrigin,
+    /// A file, variable or flag has set `snapshot.entries`, possibly to its default.
+    pub(crate) sets_snapshot_entries: bool,
     #[cfg(feature = "server")]
     pub(crate) network: Option<Network>,
 }

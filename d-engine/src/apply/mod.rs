@@ -180,7 +180,7 @@ impl Applier {
         }
         self.jobs = jobs;
         if self.failed.is_none() {
-            self.snapshots.maybe_begin(events);
+            self.snapshots.maybe_begin(&*self.log, events);
         }
         self.tick(events);
     }

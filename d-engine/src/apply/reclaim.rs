@@ -1,9 +1,10 @@
 //! Returns memory and disk space after the state has shrunk, also on an idle node.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-use d_engine_core::{StateMachine, release_free_memory};
+use d_engine_core::release_free_memory;
 
 use super::snapshots::Snapshots;
 use crate::util::threads::spawn;
@@ -12,44 +13,103 @@ use crate::util::threads::spawn;
 const BYTES_MIN: u64 = 16 << 20;
 /// The number of ticks between checks (2 s).
 const TICKS_PER_CHECK: u32 = 20;
+/// The pause before a failed attempt is retried doubles up to this number of ticks (about a minute).
+const RETRY_TICKS_MAX: u32 = 32 * TICKS_PER_CHECK;
 
-/// Tracks the memory that the state occupies. Does nothing if the state machine does not report it.
+/// Tracks the size of the data. Does nothing if the state machine does not report it.
 pub(super) struct Reclaim {
     sizes: Sizes,
     releasing: Option<JoinHandle<()>>,
+    flags: Arc<Flags>,
+    /// The ticks until the store is asked to reclaim space, even if the data is not seen to shrink.
+    due_in: Option<u32>,
+    retry_ticks: u32,
+    /// A snapshot follows the release in progress. An earlier one could keep the store's old files alive.
+    wants_snapshot: bool,
+}
+
+/// Shared with the background thread.
+#[derive(Default)]
+struct Flags {
+    is_cancelled: AtomicBool,
+    has_failed: AtomicBool,
 }
 
 impl Reclaim {
     /// `snapshot_bytes` is the size of the newest snapshot: the state may have shrunk just before the node stopped.
     pub(super) fn new(snapshot_bytes: u64) -> Self {
-        Self { sizes: Sizes { peak: snapshot_bytes, ..Sizes::default() }, releasing: None }
+        Self {
+            sizes: Sizes { peak: snapshot_bytes, ..Sizes::default() },
+            releasing: None,
+            flags: Arc::default(),
+            due_in: Some(TICKS_PER_CHECK),
+            retry_ticks: TICKS_PER_CHECK,
+            wants_snapshot: false,
+        }
     }
 
     pub(super) fn tick(&mut self, snapshots: &mut Snapshots) {
-        let Some(bytes) = snapshots.machine.key_value_counts().and_then(|counts| counts.memory_bytes) else { return };
+        let Some(counts) = snapshots.machine.key_value_counts() else { return };
         if self.releasing.as_ref().is_some_and(JoinHandle::is_finished) {
-            self.finish();
+            self.released(snapshots);
         }
-        match self.sizes.observe(bytes, self.releasing.is_some() || snapshots.is_building()) {
+        let Some(bytes) = counts.memory_bytes.or(counts.data_bytes) else {
+            // As before a start, the data may shrink unobserved.
+            self.sizes.peak = self.sizes.peak.max(snapshots.last_size());
+            self.due_in.get_or_insert(TICKS_PER_CHECK);
+            return;
+        };
+        let is_busy = self.releasing.is_some() || snapshots.is_building();
+        self.due_in = self.due_in.map(|ticks| ticks.saturating_sub(1));
+        match self.sizes.observe(bytes, is_busy) {
+            Step::Nothing if self.due_in == Some(0) && !is_busy => self.release(snapshots, false),
             Step::Nothing => {}
             Step::Trim => release_free_memory(),
             Step::Release => {
                 tracing::info!(node = snapshots.node, bytes, "the state has shrunk; freeing memory and disk space");
-                snapshots.begin_soon();
-                self.release(snapshots.node, Arc::clone(&snapshots.machine));
+                self.release(snapshots, true);
             }
         }
     }
 
-    fn release(&mut self, node: u64, machine: Arc<dyn StateMachine>) {
+    fn release(&mut self, snapshots: &Snapshots, has_shrunk: bool) {
+        let (node, machine, flags) = (snapshots.node, Arc::clone(&snapshots.machine), Arc::clone(&self.flags));
         let warn = move |why: String| tracing::warn!(node, why, "failed to free the space of deleted data");
-        let release = move || machine.release_space().unwrap_or_else(|error| warn(error.to_string()));
+        let release = move || {
+            if has_shrunk {
+                machine.release_space().unwrap_or_else(|error| warn(error.to_string()));
+            }
+            if let Err(error) = machine.reclaim_space(&|| flags.is_cancelled.load(Ordering::Relaxed)) {
+                flags.has_failed.store(true, Ordering::Relaxed);
+                warn(error.to_string());
+            }
+        };
         let thread = spawn(format!("d-engine-{node}-release"), release, warn);
         self.releasing = thread.map_err(|error| warn(error.to_string())).ok();
+        self.due_in = self.releasing.is_none().then_some(RETRY_TICKS_MAX);
+        self.wants_snapshot |= has_shrunk;
     }
 
-    /// Waits for the background thread.
+    fn released(&mut self, snapshots: &mut Snapshots) {
+        self.join();
+        // Also after a failure, because purging the log and the old snapshots may make room for the retry.
+        if std::mem::take(&mut self.wants_snapshot) {
+            snapshots.begin_soon();
+        }
+        if self.flags.has_failed.swap(false, Ordering::Relaxed) {
+            (self.due_in, self.retry_ticks) = (Some(self.retry_ticks), RETRY_TICKS_MAX.min(2 * self.retry_ticks));
+        } else {
+            self.retry_ticks = TICKS_PER_CHECK;
+        }
+    }
+
+    /// Cancels the background thread at shutdown, and waits for it.
     pub(super) fn finish(&mut self) {
+        self.flags.is_cancelled.store(true, Ordering::Relaxed);
+        self.join();
+    }
+
+    fn join(&mut self) {
         if let Some(thread) = self.releasing.take() {
             // A panic has been logged.
             let _ = thread.join();
@@ -68,7 +128,7 @@ enum Step {
     Nothing,
     /// Return the allocator's free memory.
     Trim,
-    /// Take a snapshot, so that the log is purged, and have the state machine release its space.
+    /// Have the state machine release its space, and then take a snapshot, so that the log is purged.
     Release,
 }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use d_engine_core::{Entry, EntryKind, Error, LogId, Membership, SnapshotView, StateMachine};
+use d_engine_core::{Entry, EntryKind, Error, LogId, LogStore, Membership, SnapshotView, StateMachine};
 use d_engine_kv::INSTALL_IN_PLACE_BYTES;
 use d_engine_raft::{Input, Rejection};
 use tokio::runtime::Handle;
@@ -28,8 +28,8 @@ const RETRY: Duration = Duration::from_secs(10);
 /// How long a periodic snapshot waits after a start, so that readers of the committed log can take their holds first.
 const START_DELAY: Duration = Duration::from_secs(1);
 
-/// The disk space that a chunk is assumed to waste in the log, which starts a new page after each fsync.
-const PADDING_BYTES: u64 = 4096;
+/// The most disk space that an entry is expected to waste. The file log starts a new page after each fsync.
+const PADDING_BYTES_MAX: u64 = 4096;
 
 /// The outcome of a snapshot build.
 pub(crate) struct Built {
@@ -66,8 +66,16 @@ pub(crate) struct Progress {
     /// The value of `label` once the current chunk is applied.
     next_label: Label,
     newest_configuration: Option<Arc<Configuration>>,
-    /// The size of the entries that were applied since the last snapshot, in this run.
+    /// The disk space of the entries that were applied since the last snapshot, in this run.
     bytes: u64,
+    /// The part of `bytes` that the latest build covers.
+    covered_bytes: u64,
+    /// The latest entries, which count with their encoded length until the log has measured them.
+    unmeasured: Option<Unmeasured>,
+    /// Whether the log reports its disk space, once it has been asked.
+    is_log_measurable: Option<bool>,
+    /// Whether the number of entries between snapshots grows with the state.
+    scales_entries: bool,
     /// The last entry that an earlier run has applied. A background task measures those that follow the last snapshot.
     restored: u64,
     sizes: Arc<LogSizes>,
@@ -89,6 +97,12 @@ pub(crate) struct Progress {
     is_wanted: bool,
 }
 
+struct Unmeasured {
+    first: u64,
+    last: u64,
+    encoded_bytes: u64,
+}
+
 impl Progress {
     /// The progress of a starting node, whose last applied command is `label`.
     pub(crate) fn new(label: Label, store: &SnapshotStore) -> Self {
@@ -104,6 +118,10 @@ impl Progress {
             newest_configuration: label.configuration.clone(),
             label,
             bytes: 0,
+            covered_bytes: 0,
+            unmeasured: None,
+            is_log_measurable: None,
+            scales_entries: false,
             last_at: last.as_ref().map_or(0, |record| record.at().index),
             last_size: last.map_or(0, |record| record.metadata.size),
             last_made: Instant::now(),
@@ -116,21 +134,52 @@ impl Progress {
         }
     }
 
+    /// Sets whether the number of entries between snapshots grows with the state.
+    pub(crate) fn with_scaled_entries(self, scales_entries: bool) -> Self {
+        Self { scales_entries, ..self }
+    }
+
     /// The sizes of the applied entries. The first span ends at the last entry that an earlier run has applied, and starts out empty.
     pub(crate) fn sizes(&self) -> (Arc<LogSizes>, u64) {
         (Arc::clone(&self.sizes), self.restored)
     }
 
-    /// The size of the entries that were applied since the last snapshot.
+    /// The disk space of the entries that were applied since the last snapshot.
     fn bytes(&self) -> u64 {
         self.bytes + if self.restored > self.last_at { self.sizes.bytes_of(self.restored) } else { 0 }
     }
 
     fn count(&mut self, entry: &Entry) {
         let len = entry.encoded_len() as u64;
-        (self.bytes, self.span_bytes) = (self.bytes + len, self.span_bytes + len);
+        let unmeasured = self.unmeasured.get_or_insert(Unmeasured { first: entry.index, last: 0, encoded_bytes: 0 });
+        (unmeasured.last, unmeasured.encoded_bytes) = (entry.index, unmeasured.encoded_bytes + len);
+        self.add(entry.index, len);
+    }
+
+    /// Adds what the latest entries occupy beyond their encoded length. Only the apply thread may call the log.
+    fn measure(&mut self, log: &dyn LogStore) {
+        if self.is_log_measurable.is_none() {
+            let restored_bytes = log.disk_bytes(self.last_at + 1..=self.restored);
+            self.sizes.raise(self.restored, restored_bytes.unwrap_or(0));
+            self.is_log_measurable = Some(restored_bytes.is_some());
+        }
+        if let Some(Unmeasured { first, last, encoded_bytes }) = self.unmeasured.take()
+            && let Some(bytes) = log.disk_bytes(first..=last)
+        {
+            self.add(last, bytes.saturating_sub(encoded_bytes));
+        }
+    }
+
+    /// The most that [`measure`](Self::measure) is expected to add.
+    fn unmeasured_bytes_max(&self) -> u64 {
+        let unmeasured = self.unmeasured.as_ref().filter(|_| self.is_log_measurable == Some(true));
+        unmeasured.map_or(0, |it| (it.last + 1).saturating_sub(it.first).saturating_mul(PADDING_BYTES_MAX))
+    }
+
+    fn add(&mut self, last: u64, bytes: u64) {
+        (self.bytes, self.span_bytes) = (self.bytes + bytes, self.span_bytes + bytes);
         if self.span_bytes >= LogSizes::SPAN_BYTES {
-            self.sizes.push(entry.index, std::mem::take(&mut self.span_bytes));
+            self.sizes.push(last, std::mem::take(&mut self.span_bytes));
         }
     }
 
@@ -152,7 +201,6 @@ impl Snapshots {
     /// Records committed entries that are about to be applied, in log order.
     pub(crate) fn see(&mut self, entries: &[Entry]) {
         let progress = &mut self.progress;
-        progress.span_bytes += PADDING_BYTES;
         let mut is_moved = false;
         for entry in entries {
             progress.count(entry);
@@ -201,12 +249,14 @@ impl Snapshots {
     }
 
     /// Begins a snapshot if one is due.
-    pub(crate) fn maybe_begin(&mut self, events: &EventLoop) {
+    pub(crate) fn maybe_begin(&mut self, log: &dyn LogStore, events: &EventLoop) {
+        self.progress.measure(log);
         if self.is_due() {
             self.begin(events);
         }
     }
 
+    /// Whether a snapshot is due, or may turn out to be once the latest entries are measured.
     pub(crate) fn is_due(&self) -> bool {
         let progress = &self.progress;
         let is_free = progress.building.is_none() && progress.is_supported && progress.is_behind();
@@ -214,13 +264,19 @@ impl Snapshots {
             return false;
         }
         let entries = progress.label.at.index - progress.last_at;
-        let is_long = entries >= self.policy.entries || progress.bytes() >= self.policy.bytes.max(progress.last_size);
+        let entries_max = self.policy.entries_after(progress.last_size, progress.scales_entries);
+        let bytes = progress.bytes().saturating_add(progress.unmeasured_bytes_max());
+        let is_long = entries >= entries_max || bytes >= self.policy.bytes.max(progress.last_size);
         is_long || progress.is_wanted || self.due_in().is_some_and(|time| time.is_zero())
     }
 
     /// Makes a snapshot due, unless the last one includes every applied entry.
     pub(crate) fn begin_soon(&mut self) {
         self.progress.is_wanted = self.progress.is_behind();
+    }
+
+    pub(crate) fn last_size(&self) -> u64 {
+        self.progress.last_size
     }
 
     pub(crate) fn is_building(&self) -> bool {
@@ -268,6 +324,7 @@ impl Snapshots {
     }
 
     fn begin(&mut self, events: &EventLoop) {
+        self.progress.covered_bytes = self.progress.bytes;
         let label = self.progress.label.clone();
         let waiting = std::mem::take(&mut self.progress.waiting);
         self.progress.served.extend(waiting);
@@ -366,7 +423,10 @@ impl Snapshots {
     fn made(&mut self, at: LogId) {
         let progress = &mut self.progress;
         // A build may be reported after a newer snapshot was installed.
-        (progress.last_at, progress.bytes, progress.last_made) = (progress.last_at.max(at.index), 0, Instant::now());
+        (progress.last_at, progress.last_made) = (progress.last_at.max(at.index), Instant::now());
+        // The entries that were applied during the build stay in the log.
+        let covered_bytes = std::mem::take(&mut progress.covered_bytes);
+        progress.bytes = if progress.is_behind() { progress.bytes.saturating_sub(covered_bytes) } else { 0 };
         (progress.not_before, progress.is_wanted, progress.last_age) = (None, false, Duration::ZERO);
         progress.last_size = self.store.newest().map_or(0, |record| record.metadata.size);
     }

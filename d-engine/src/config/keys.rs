@@ -202,7 +202,7 @@ sections! {
         /// Maximum size of a log segment.
         ///
         /// The log is purged in whole segments, so smaller segments save disk space but require more frequent file rotation.
-        /// On a small disk, the maximum is 1/32 of its size.
+        /// A new segment takes at most 1/64 of the free space, or 1 MiB if that is more.
         segment_bytes_max: u64 = 64 << 20, BYTES;
         /// The storage engine's own options, such as a connection string.
         ///
@@ -215,8 +215,10 @@ sections! {
     /// The node takes a snapshot in the background whenever one of the thresholds is reached.
     snapshot: SnapshotSection {
         /// Number of applied entries that triggers a snapshot.
+        ///
+        /// Unless this key is set, the threshold is at least one entry per 256 bytes of the previous snapshot.
         entries: u64 = 1_000_000, PLAIN.from(1);
-        /// Total size of applied entries that triggers a snapshot.
+        /// Disk space of applied log entries that triggers a snapshot.
         ///
         /// If the previous snapshot is larger than this value, the size of that snapshot is used as the threshold instead. This keeps the
         /// amount of data written for snapshots in proportion to the amount written to the log.

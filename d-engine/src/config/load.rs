@@ -185,6 +185,7 @@ impl Loader {
         if self.places.contains_key("node.id") {
             self.config.unlisted.id_origin = IdOrigin::Set;
         }
+        self.config.unlisted.sets_snapshot_entries = self.places.contains_key("snapshot.entries");
         self.config.clear_implicit_id();
         for (name, why) in self.config.problems(&self.unread) {
             let related = key(&name).map(Key::related).unwrap_or_default();

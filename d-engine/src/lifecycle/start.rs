@@ -181,7 +181,8 @@ async fn run(setup: Setup) -> Started {
         Disk::new(Arc::clone(&log), meta, runtime.clone(), Arc::clone(&work), Arc::clone(&snapshots), disk_delay);
     let checks = Checks::new(&view, &events, recovered.applied.at.index, node.config.repair.scrub_bytes_per_s);
     let has_restarted = view.status().last.index > 0 || may_rejoin;
-    let progress = Progress::new(recovered.applied, &snapshots);
+    let progress =
+        Progress::new(recovered.applied, &snapshots).with_scaled_entries(node.config.scales_snapshot_entries());
     let log_sizes = progress.sizes();
     let policy = Snapshots {
         node: node.id(),

@@ -1,4 +1,4 @@
-//! The sizes of the applied entries that are still in the log.
+//! The disk space of the applied entries that are still in the log.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -25,9 +25,11 @@ impl LogSizes {
         lock(&self.0).push_back(Span { last, bytes });
     }
 
-    /// Adds `bytes` to the span that ends at `last`, unless it has been purged.
-    pub(crate) fn add_to(&self, last: u64, bytes: u64) {
-        lock(&self.0).iter_mut().take(1).filter(|span| span.last == last).for_each(|span| span.bytes += bytes);
+    /// Raises the oldest span to at least `bytes`, if it ends at `last`.
+    pub(crate) fn raise(&self, last: u64, bytes: u64) {
+        if let Some(span) = lock(&self.0).front_mut().filter(|span| span.last == last) {
+            span.bytes = span.bytes.max(bytes);
+        }
     }
 
     /// The size of the oldest span if it ends at `last`, or else 0.

@@ -119,6 +119,23 @@ async fn the_preallocated_log_leaves_a_small_disk_room_to_resume() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_log_gives_its_space_back_when_another_program_fills_the_disk() {
+    let Some(disk) = disk() else { return };
+    let node = ready(builder(NodeConfig::for_dir(disk.dir()))).await;
+    for _ in 0..12 {
+        node.put("key", vec![7; 600_000]).await.unwrap();
+    }
+    let log_bytes = || {
+        let files = fs::read_dir(disk.dir().join("log/wal")).unwrap();
+        files.filter_map(|file| file.unwrap().metadata().ok()).map(|file| file.len()).sum::<u64>()
+    };
+    assert!(log_bytes() > 7_000_000);
+    fill(&disk);
+    until("the log has shrunk to its smallest segments", || log_bytes() <= 2 << 20).await;
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_restores_its_state_from_a_snapshot_without_space_for_a_checkpoint() {
     let Some(disk) = disk() else { return };
     let start = || ready(builder(NodeConfig::for_dir(disk.dir())));

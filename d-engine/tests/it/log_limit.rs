@@ -72,3 +72,21 @@ async fn the_log_is_purged_once_a_slow_follower_has_caught_up() {
     cluster.heal();
     until("the log is purged without another snapshot", || leader.status().purged == snapshot).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn padding_counts_towards_the_size_threshold_also_from_earlier_runs() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = NodeConfig::for_dir(dir.path());
+    config.snapshot.bytes = 50 * 4096;
+    for run in 1..=2 {
+        let node = ready(builder(config.clone())).await;
+        assert_eq!(node.status().snapshot, None, "run {run}");
+        for _ in 0..30 {
+            node.put("key", "value").await.unwrap();
+        }
+        if run == 2 {
+            until("the log is purged", || node.status().purged > 0).await;
+        }
+        node.shutdown().await.unwrap();
+    }
+}

@@ -26,6 +26,9 @@ impl NodeCore {
             found.host = host.map_err(|_| ClientError::ShuttingDown)?;
             found.peers = peers;
             found.settings = self.config.inspected_settings();
+            let snapshot_bytes = self.snapshots.newest().map_or(0, |record| record.metadata.size);
+            found.settings.snapshot_entries =
+                self.config.snapshot.entries_after(snapshot_bytes, self.config.scales_snapshot_entries());
             found.access_control = self.access_control().is_some_and(|control| control.version() != 0);
             for listener in self.listeners.all() {
                 let advertised = self.config.advertised_for(&listener.status().name);

@@ -36,11 +36,14 @@ pub(super) fn measure_restored(
 ) -> impl Future<Output = ()> + use<> {
     let (view, mut next) = (Arc::clone(&node.view), node.snapshot_index() + 1);
     async move {
-        while next <= restored {
+        let mut bytes = 0;
+        // A larger size is the log's own figure, which includes all of these entries.
+        while next <= restored && sizes.bytes_of(restored) <= bytes {
             match view.log.read(next..=restored, READ_BYTES).await {
                 None | Some(Err(Error::Compacted { .. })) => return,
                 Some(Ok(entries)) if !entries.is_empty() => {
-                    sizes.add_to(restored, entries.iter().map(Entry::encoded_len).sum::<usize>() as u64);
+                    bytes += entries.iter().map(Entry::encoded_len).sum::<usize>() as u64;
+                    sizes.raise(restored, bytes);
                     next += entries.len() as u64;
                 }
                 // Damage is reported by the scrub, or by a reader that needs these entries.

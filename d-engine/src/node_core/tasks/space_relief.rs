@@ -9,23 +9,26 @@ use tokio::time::{Instant, sleep};
 use crate::data_dir::reserve;
 use crate::host::room::{Level, Room};
 use crate::node_core::NodeCore;
+use crate::util::fs::size_on_disk;
 use crate::util::threads::spawn_blocking;
 use crate::view::log_sizes::LogSizes;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// After a failed attempt, the task rests for this multiple of its duration.
 const REST_FACTOR: u32 = 4;
-/// This number of entries justifies the first attempt during a shortage. The padding of an earlier run's entries is not measured.
-const SHORT_ENTRIES: u64 = 1024;
+/// A log that occupies less than this does not justify a snapshot at the start of a shortage.
+const SHORT_LOG_BYTES_MIN: u64 = 4 << 20;
 /// With `snapshot.kept` above its default, the operator wants the old snapshots.
 const KEPT_MAX: usize = 2;
 
 pub(super) async fn run(node: Weak<NodeCore>, dir: OpenDirectory, sizes: Arc<LogSizes>) {
     let mut previous = Attempt::default();
+    let mut has_tried_in_shortage = false;
     loop {
         sleep(INTERVAL).await;
         let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
         let room = node.view.space.room();
+        has_tried_in_shortage &= room.level == Level::Short;
         if room.level == Level::Ample {
             previous = Attempt::default();
             continue;
@@ -41,10 +44,11 @@ pub(super) async fn run(node: Weak<NodeCore>, dir: OpenDirectory, sizes: Arc<Log
         let has_shrunk = room.level == Level::Short && now.has_shrunk_since(&previous);
         // A snapshot that did not fit may fit once another program has freed space.
         let since = if now.spare > previous.spare.saturating_mul(2) { covered } else { covered.max(previous.applied) };
-        let is_long = room.level == Level::Short && now.applied >= since + SHORT_ENTRIES;
-        let is_due = has_shrunk
-            || is_long && previous.applied == 0
-            || is_log_worth_purging(sizes.bytes_after(since), snapshot_bytes, room);
+        let is_long = room.level == Level::Short
+            && !has_tried_in_shortage
+            && now.applied > covered
+            && allocated_log_bytes(&dir).await >= SHORT_LOG_BYTES_MIN.max(snapshot_bytes / 8);
+        let is_due = has_shrunk || is_long || is_log_worth_purging(sizes.bytes_after(since), snapshot_bytes, room);
         if room.level == Level::Short && node.config.snapshot.kept <= KEPT_MAX && node.snapshots.kept().len() > 1 {
             node.remove_spare_snapshot().await;
         }
@@ -56,6 +60,7 @@ pub(super) async fn run(node: Weak<NodeCore>, dir: OpenDirectory, sizes: Arc<Log
         previous = now;
         let begun = Instant::now();
         if room.level == Level::Short {
+            has_tried_in_shortage = true;
             let dir = dir.clone();
             // An error means that the runtime is shutting down.
             let _ = spawn_blocking(move || reserve::release(&dir)).await;
@@ -84,6 +89,12 @@ impl Attempt {
     fn has_shrunk_since(&self, earlier: &Self) -> bool {
         self.keys < earlier.keys || self.history_bytes < earlier.history_bytes
     }
+}
+
+/// The disk space of the whole log. It includes the unused part of the active segment, which only a purge returns.
+async fn allocated_log_bytes(dir: &OpenDirectory) -> u64 {
+    let path = dir.path().join("log");
+    spawn_blocking(move || size_on_disk(&path)).await.unwrap_or(0)
 }
 
 /// Whether purging `log_bytes` justifies writing a snapshot.
