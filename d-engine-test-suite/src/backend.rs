@@ -55,13 +55,21 @@ impl<B: Backend, E: directory::Exceptions> directory::Exceptions for Stores<B, E
     const REFUSES_CLEANLY_WHEN_FULL: bool = E::REFUSES_CLEANLY_WHEN_FULL;
     // The node relies on the backend's own constant, so the laws must test that claim. The log's laws ask the open engine instead.
     const SURVIVES_POWER_LOSS: bool = B::SURVIVES_POWER_LOSS && !B::REBUILDS_DATA_AFTER_CRASH;
+
+    fn crash_server() -> Result<()> {
+        E::crash_server()
+    }
+
+    fn backend_options() -> BackendOptions {
+        E::backend_options()
+    }
 }
 
 impl<B: Backend, E: directory::Exceptions> OpenEngine for Stores<B, E> {
     type Engine = B::Log;
 
     fn open(dir: &Path) -> Result<B::Log> {
-        B::open_log(dir, &BackendOptions::default())
+        B::open_log(dir, &E::backend_options())
     }
 }
 
@@ -69,6 +77,6 @@ impl<B: Backend, E: directory::Exceptions> OpenKvStore for Stores<B, E> {
     type Store = B::Data;
 
     fn open(dir: &Path) -> Result<B::Data> {
-        B::open_data(dir, &BackendOptions::default())
+        B::open_data(dir, &E::backend_options())
     }
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use d_engine_core::{Error, KvStore, StateMachine, StorageEngine};
+use d_engine_core::{BackendOptions, Error, KvStore, StateMachine, StorageEngine};
 use tempfile::TempDir;
 
 use crate::SimulatedDisk;
@@ -15,7 +15,8 @@ use crate::kv_store_test::KvStoreBuilder;
 use crate::state_machine_test::StateMachineBuilder;
 use crate::storage_engine_test::StorageEngineBuilder;
 
-/// The guarantees that a backend does not provide. Pass the implementing type to [`backend_tests!`](crate::backend_tests).
+/// The guarantees that a backend does not provide, and how to reach its server. Pass the implementing type to
+/// [`backend_tests!`](crate::backend_tests).
 ///
 /// To test single stores, also implement [`OpenEngine`], [`OpenKvStore`] or [`OpenMachine`] for each kind of store that the backend has, then pass
 /// [`InDirectory`] to the suites as the builder.
@@ -28,6 +29,19 @@ pub trait Exceptions: Send + Sync + 'static {
     const REFUSES_CLEANLY_WHEN_FULL: bool = true;
     /// See [`KvStoreBuilder::survives_power_loss`].
     const SURVIVES_POWER_LOSS: bool = true;
+
+    /// See [`StorageEngineBuilder::crash_server`].
+    ///
+    /// # Errors
+    /// The default returns `Unsupported`.
+    fn crash_server() -> Result<(), Error> {
+        Err(Error::unsupported("crashing the server"))
+    }
+
+    /// Returns the options with which [`backend_tests!`](crate::backend_tests) opens the stores, also in child processes.
+    fn backend_options() -> BackendOptions {
+        BackendOptions::default()
+    }
 }
 
 /// The earlier name of [`Exceptions`].
@@ -122,11 +136,15 @@ impl<B: Exceptions> InDirectory<B> {
     }
 }
 
-/// What every builder trait asks, answered by the constants of [`Exceptions`].
+/// What every builder trait asks, answered by [`Exceptions`].
 macro_rules! answers_of_the_backend {
     () => {
         fn known_failures(&self) -> &'static [(&'static str, &'static str)] {
             B::KNOWN_FAILURES
+        }
+
+        fn crash_server(&self) -> Result<(), Error> {
+            B::crash_server()
         }
 
         fn tells_torn_tail_from_damage(&self) -> bool {

@@ -2,23 +2,26 @@
 
 use std::time::Duration;
 
+use super::outage::Outage;
 use super::process::writer::FOR_EVER;
-use super::{CrashLaw, Setup};
+use super::{CrashLaw, Setup, largest};
 use crate::crash::subject::{Style, Subject};
+use crate::model::is_quick;
 use crate::suite::law::{Early, Outcome, Violation, held};
 
 const ROUNDS: u64 = 12;
+const QUICK_ROUNDS: u64 = 8;
 const FLUSHED_ROUNDS: usize = 6;
 
 /// The state after a kill is the one after some prefix of the calls, with everything that was said to be durable; a
 /// second open shows the same, and the next life goes on from there.
 pub(crate) async fn kill<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Early> {
     let why = law.why;
-    let setup = Setup::new(law).await?;
+    let setup = Setup::local_or_external(law).await?;
     let mut random = fastrand::Rng::with_seed(1);
     let mut state = setup.open_and_read(&setup.subject, "on first use").await?;
     let mut durable = 0;
-    for round in 0..ROUNDS {
+    for round in 0..if is_quick() { QUICK_ROUNDS } else { ROUNDS } {
         let seed = random.u64(..);
         let mut writer = setup.open_writer(setup.dir(), &state, seed, FOR_EVER)?;
         writer.let_run(random.u32(0..40), Duration::from_millis(300))?;
@@ -42,6 +45,7 @@ pub(crate) async fn kill<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Ea
         let seed = random.u64(..);
         state = kill_after_flush(&setup, &state, seed, flushes).await?;
     }
+    largest::check(&setup, &mut Outage::Kill).await?;
     held()
 }
 

@@ -9,12 +9,16 @@ pub(crate) mod files;
 mod full_disk;
 mod images;
 mod kill;
+mod largest;
+pub(crate) mod location;
 pub(crate) mod mount;
 #[cfg_attr(unix, path = "os/unix.rs")]
 #[cfg_attr(windows, path = "os/windows.rs")]
 pub(crate) mod os;
+mod outage;
 mod power_cut;
 pub(crate) mod process;
+mod raced;
 pub(crate) mod redirect;
 mod second_process;
 mod strace;
@@ -25,6 +29,7 @@ mod torn;
 use std::path::Path;
 
 pub(crate) use copies::copies;
+use d_engine_core::StoreLimits;
 pub(crate) use damage::{damage, damage_below};
 pub(crate) use failed_calls::failed_calls;
 pub(crate) use full_disk::full_disk;
@@ -37,7 +42,7 @@ pub(crate) use process::jobs::{answer, law_of, run_job};
 pub(crate) use second_process::second_process;
 pub(crate) use synced::{first_open, synced};
 use tempfile::TempDir;
-pub(crate) use torn::torn;
+pub(crate) use torn::{torn, torn_unless_synced};
 
 use crate::crash::process::{Child, SILENCE_MAX, is_child, report_progress};
 use crate::crash::subject::{Subject, Unreadable};
@@ -61,10 +66,20 @@ pub(crate) struct Setup<'a, S: Subject> {
     subject: S,
     durable_writes: bool,
     survives_power_loss: bool,
+    limits: StoreLimits,
 }
 
 impl<'a, S: Subject> Setup<'a, S> {
+    /// For a law that observes or changes the store's files.
     async fn new(law: CrashLaw<'a, S>) -> Result<Self, Early> {
+        let setup = Self::local_or_external(law).await?;
+        if location::is_external(&setup.subject).await {
+            return Err(Early::from(not_checked(location::EXTERNAL)));
+        }
+        Ok(setup)
+    }
+
+    async fn local_or_external(law: CrashLaw<'a, S>) -> Result<Self, Early> {
         let CrashLaw { name, store, child, why } = law;
         if store.is_known_to_be_volatile() {
             return Err(Early::from(not_checked(VOLATILE)));
@@ -82,8 +97,9 @@ impl<'a, S: Subject> Setup<'a, S> {
         }
         let durable_writes = subject.writes_are_durable(&store);
         let survives_power_loss = subject.survives_power_loss(&store);
+        let limits = subject.limits(&store);
         drop(store);
-        Ok(Self { child, why, scratch, subject, durable_writes, survives_power_loss })
+        Ok(Self { child, why, scratch, subject, durable_writes, survives_power_loss, limits })
     }
 
     /// The law holds for stores alone that promise to keep flushed writes over a loss of power.
@@ -103,6 +119,11 @@ impl<'a, S: Subject> Setup<'a, S> {
 
     fn dir(&self) -> &Path {
         self.scratch.path()
+    }
+
+    /// Frees the space of a store that is no longer needed.
+    fn remove(&self, dir: &Path) -> Result<(), Violation> {
+        self.why.ok("removing the directory of a closed store", std::fs::remove_dir_all(dir).map_err(Into::into))
     }
 
     /// Opens a store and reads it.
@@ -133,6 +154,7 @@ impl<'a, S: Subject> Setup<'a, S> {
 }
 
 const VOLATILE: &str = "the store is volatile";
+const NO_AT: &str = "the builder cannot open a store in a directory chosen by the suite; implement `at(dir)`";
 const NO_DIRECTORY: &str = "at(dir) returned None for one of the suite's directories";
 const NO_CHILD: &str = "this law reruns the test binary, but cannot determine which test to run; call `run_all_tests` \
     from the thread that runs the `#[test]`, or use a macro such as `storage_engine_tests!`";
@@ -148,7 +170,7 @@ pub(crate) fn checked_elsewhere(child: &Child, why: Why, suite: &str, law: &str)
         let job = ["law".as_ref(), suite.as_ref(), law.as_ref()];
         return judged_within(child, why, &job, 4 * SILENCE_MAX);
     }
-    not_checked("the builder cannot open a store in a directory chosen by the suite; implement `at(dir)`")
+    not_checked(NO_AT)
 }
 
 /// The laws of one suite that are checked over a [`Subject`].

@@ -9,6 +9,7 @@ use d_engine_core::Error;
 use tempfile::TempDir;
 
 use crate::crash::os::{is_root, shut_down};
+use crate::model::is_quick;
 use crate::reopen::counted;
 
 const IMAGE_BYTES: u64 = 256 << 20;
@@ -28,10 +29,19 @@ impl Ext4 {
     /// # Errors
     /// Returns a description of the failure. This requires root, `mkfs.ext4` and loop devices.
     pub fn make() -> Result<Self, String> {
+        Self::of_size(IMAGE_BYTES)
+    }
+
+    /// Leaves room for several copies of the largest write, unless the laws skip it.
+    pub(crate) fn for_laws() -> Result<Self, String> {
+        Self::of_size(if is_quick() { IMAGE_BYTES } else { 4 * IMAGE_BYTES })
+    }
+
+    fn of_size(bytes: u64) -> Result<Self, String> {
         be_root()?;
         let scratch = TempDir::new().map_err(|error| error.to_string())?;
         let image = scratch.path().join("image");
-        File::create(&image).and_then(|file| file.set_len(IMAGE_BYTES)).map_err(|error| error.to_string())?;
+        File::create(&image).and_then(|file| file.set_len(bytes)).map_err(|error| error.to_string())?;
         command("mkfs.ext4", &["-q".as_ref(), "-F".as_ref(), image.as_ref()])?;
         let place = scratch.path().join("mounted/place");
         let mut disk = Self { mounted: None, image, place, scratch };

@@ -1,76 +1,68 @@
-//! Power cuts: a file system on a loop device that is shut down without writing what was not synced.
+//! Power cuts: a file system on a loop device that is shut down without writing what was not synced. If the data
+//! is outside the directory, its server crashes instead.
 
 use std::time::Duration;
 
+use super::outage::Outage;
 use super::process::writer::FOR_EVER;
-use super::{CrashLaw, Setup};
-use crate::crash::mount::Ext4;
+use super::{CrashLaw, Setup, largest, raced};
 use crate::crash::subject::{Style, Subject};
-use crate::suite::law::{Early, Outcome, held, missing};
+use crate::model::is_quick;
+use crate::suite::law::{Early, Outcome, held};
 
 const CUTS: u64 = 8;
+const QUICK_CUTS: u64 = 2;
 
-const REMEDY: &str = "run the tests as root on Linux with ext4 and loop device support (in a container, use \
-    --privileged and install e2fsprogs and mount)";
+fn cuts() -> u64 {
+    if is_quick() { QUICK_CUTS } else { CUTS }
+}
 
 /// After a power cut the store holds everything that was said to be durable, and whole calls only.
 pub(crate) async fn power_cut<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Early> {
-    let why = law.why;
-    let setup = Setup::new(law).await?;
-    let (mut disk, subject) = setup.on_a_disk()?;
+    let setup = Setup::local_or_external(law).await?;
+    let mut outage = Outage::of_power(&setup).await?;
     let mut random = fastrand::Rng::with_seed(3);
-    let mut state = setup.open_and_read(&subject, "on first use").await?;
-    for cut in 0..CUTS {
+    let (dir, subject, mut state) = outage.new_store(&setup, "cut").await?;
+    for cut in 0..cuts() {
         let seed = random.u64(..);
-        let mut writer = setup.open_writer(disk.dir(), &state, seed, FOR_EVER)?;
+        let mut writer = setup.open_writer(&dir, &state, seed, FOR_EVER)?;
         writer.let_run(random.u32(0..30), Duration::from_millis(150))?;
-        writer.loses_power()?;
-        why.ok("cutting the power", disk.cut())?;
-        writer.kill()?;
-        why.ok("remounting the file system", disk.remount())?;
-        let when = format!("after power cut {cut} (workload seed {seed}, {} durable calls)", writer.durable());
+        outage.strike(&setup, &mut writer)?;
+        let when = format!("after {} {cut} (workload seed {seed}, {} durable calls)", outage.name(), writer.durable());
         state = setup.expect_state(&subject, &writer.possible(), &when).await?;
     }
+    raced::check(&setup, &mut outage).await?;
+    largest::check(&setup, &mut outage).await?;
     held()
 }
 
 /// What a store shows after it was killed and opened is there after a power cut.
 pub(crate) async fn open_is_durable<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Early> {
     let why = law.why;
-    let setup = Setup::new(law).await?;
-    let (mut disk, subject) = setup.on_a_disk()?;
+    let setup = Setup::local_or_external(law).await?;
+    let mut outage = Outage::of_power(&setup).await?;
     let mut random = fastrand::Rng::with_seed(4);
-    let mut state = setup.open_and_read(&subject, "on first use").await?;
-    for cut in 0..CUTS {
+    let (dir, subject, mut state) = outage.new_store(&setup, "cut").await?;
+    for cut in 0..cuts() {
         let seed = random.u64(..);
         let phases = [(Style::Flush, 1), (Style::Unflushed, random.u64(1..12))];
-        let mut writer = setup.open_writer(disk.dir(), &state, seed, &phases)?;
+        let mut writer = setup.open_writer(&dir, &state, seed, &phases)?;
         writer.wait_for("end")?;
         writer.next_phase()?;
         writer.kill()?;
         for (style, calls) in phases {
             (0..calls).for_each(|_| drop(writer.history.step(style)));
         }
-        let mut second = setup.writer(disk.dir(), &state, seed, &[(Style::Mixed, 0)], &[])?;
+        let mut second = setup.writer(&dir, &state, seed, &[(Style::Mixed, 0)], &[])?;
         let shown = second.wait_for("open")?;
         second.wait_for("end")?;
-        why.ok("cutting the power", disk.cut())?;
-        second.kill()?;
-        why.ok("remounting the file system", disk.remount())?;
-        let when =
-            format!("after power cut {cut}, which immediately followed recovery from kill -9 (writer seed {seed})");
+        outage.strike(&setup, &mut second)?;
+        let when = format!(
+            "after {} {cut}, which immediately followed recovery from kill -9 (writer seed {seed})",
+            outage.name()
+        );
         state = setup.expect_state(&subject, &writer.history.possible, &when).await?;
         why.equal(&format!("{when}, the store's state"), setup.subject.describe(&state), shown)?;
     }
     held()
-}
-
-impl<S: Subject> Setup<'_, S> {
-    /// A disk whose power can be cut, and the store on it.
-    fn on_a_disk(&self) -> Result<(Ext4, S), Early> {
-        self.expect_to_survive_power_loss()?;
-        let disk = Ext4::make().map_err(|what| Early::from(missing(self.why, &what, REMEDY)))?;
-        let subject = self.at(disk.dir())?;
-        Ok((disk, subject))
-    }
 }

@@ -9,7 +9,7 @@ use crate::suite::law::{Early, Outcome, held};
 /// A store that another process has open is locked; when that process is killed, it is not.
 pub(crate) async fn second_process<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Early> {
     let why = law.why;
-    let setup = Setup::new(law).await?;
+    let setup = Setup::local_or_external(law).await?;
     let state = setup.open_and_read(&setup.subject, "on first use").await?;
     let mut other = setup.open_writer(setup.dir(), &state, 41, &[(Style::Mixed, 0)])?;
     other.wait_for("end")?;

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use d_engine_core::Error;
+use d_engine_core::{Error, StoreLimits};
 
 use crate::crash::Opens;
 use crate::suite::show::Show;
@@ -36,6 +36,9 @@ pub(crate) trait Subject: Sized {
     /// Whether a store that has lost a file may be as new: a state machine is built again from the log or a snapshot.
     const MAY_BEGIN_ANEW: bool = false;
 
+    /// Describes the call that [`Self::overlapping`] returns.
+    const OVERLAPPING: &'static str;
+
     /// Opens it.
     async fn open(&self) -> Result<Self::Store, Error>;
 
@@ -57,6 +60,14 @@ pub(crate) trait Subject: Sized {
 
     /// A new, empty disk that can lose power, where the builder has one.
     fn simulated_disk(&self) -> Option<Box<dyn Opens<Self::Store>>>;
+
+    /// Crashes and restarts the server that holds the data.
+    fn crash_server(&self) -> Result<(), Error>;
+
+    /// The sizes that the store accepts.
+    fn limits(&self, _store: &Self::Store) -> StoreLimits {
+        StoreLimits::FULL
+    }
 
     /// Whether damage to the end is never taken for a torn write.
     fn tells_torn_tail_from_damage(&self) -> bool;
@@ -81,6 +92,12 @@ pub(crate) trait Subject: Sized {
     /// A call that is legal in a state; `number` makes its content unlike that of every other call.
     fn call(&self, state: &Self::State, style: Style, random: &mut fastrand::Rng, number: u64) -> Self::Call;
 
+    /// The largest write that is legal in a state, unless all writes have the same size.
+    fn largest(&self, state: &Self::State, limits: StoreLimits) -> Option<Self::Call>;
+
+    /// A call that a node makes on another thread during a write.
+    fn overlapping(&self, store: &Self::Store) -> Overlapping;
+
     /// The call that makes durable what was written.
     fn flush(&self) -> Self::Call;
 
@@ -102,6 +119,8 @@ pub(crate) trait Subject: Sized {
     fn describe(&self, state: &Self::State) -> String;
 }
 
+pub(crate) type Overlapping = Box<dyn FnOnce() -> Result<(), Error> + Send>;
+
 /// What every subject over a [`BuilderIn`](crate::crash::redirect::BuilderIn) gets from the builder.
 macro_rules! from_builder {
     () => {
@@ -111,6 +130,10 @@ macro_rules! from_builder {
 
         fn simulated_disk(&self) -> Option<Box<dyn crate::crash::Opens<Self::Store>>> {
             Some(Box::new(self.0.simulated_disk()?))
+        }
+
+        fn crash_server(&self) -> Result<(), d_engine_core::Error> {
+            self.0.crash_server()
         }
 
         fn refuses_cleanly_when_full(&self) -> bool {

@@ -9,13 +9,16 @@ use std::time::{Duration, Instant};
 use d_engine_core::Error;
 
 use super::process::jobs::{announce, judged_elsewhere};
+use super::strace::Traced;
 use super::{CrashLaw, Setup};
 use crate::crash::files::{copy_dir, files_below, in_memory};
 use crate::crash::subject::{History, Style, Subject, Unreadable};
+use crate::model::is_quick;
 use crate::suite::law::{Early, LawResult, Outcome, Violation, Why, held, not_checked};
 
 const WHY: Why = Why("");
 const TIME: Duration = Duration::from_millis(1200);
+const QUICK_TIME: Duration = Duration::from_millis(700);
 const ATTEMPTS: u64 = 5;
 /// The calls before the one that is torn.
 const BEFORE: u64 = 4;
@@ -26,15 +29,31 @@ const PHASES: [(Style, u64); 3] = [(Style::Unflushed, BEFORE), (Style::Flush, 1)
 /// Whatever part of an unflushed write is there: the store shows it whole or not at all, and what is appended then is
 /// there after the next restart.
 pub(crate) async fn torn<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Early> {
-    let (child, why) = (law.child, law.why);
+    tear_a_write(&Setup::new(law).await?).await
+}
+
+/// The same for a store that may make each write durable without declaring it. The fsyncs and renames within such a write rule out
+/// some of the simulated tears.
+pub(crate) async fn torn_unless_synced<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Early> {
     let setup = Setup::new(law).await?;
+    setup.expect_to_survive_power_loss()?;
+    match tear_a_write(&setup).await {
+        Err(Early::Broken(_)) if Traced::run(&setup, &PHASES)?.last_phase_orders_its_writes() => {
+            not_checked("each write uses fsync or rename, so a torn unflushed write cannot be simulated")
+        }
+        result => result,
+    }
+}
+
+async fn tear_a_write<S: Subject>(setup: &Setup<'_, S>) -> Result<Outcome, Early> {
+    let (child, why) = (setup.child, setup.why);
     if setup.durable_writes {
         return not_checked("every write is durable when it returns, so a torn unflushed write cannot be simulated");
     }
     for seed in 0..ATTEMPTS {
         let work = why.ok("creating a temporary directory", in_memory().map_err(Error::from))?;
         let work = work.path();
-        write(&setup, work, seed).await?;
+        write(setup, work, seed).await?;
         let changed = why.ok("comparing two copies of the store", changes(work).map_err(Error::from))?;
         if let [_] = &changed[..] {
             let seed = OsString::from(seed.to_string());
@@ -97,13 +116,13 @@ pub(super) async fn judge<S: Subject>(root: &S, work: &Path, seed: u64) -> LawRe
     let (old, new) =
         (WHY.ok("reading a copy of the store", read("before"))?, WHY.ok("reading a copy of the store", read("after"))?);
     let trial = work.join("trial");
-    let started = Instant::now();
+    let (started, time) = (Instant::now(), if is_quick() { QUICK_TIME } else { TIME });
     let step = bytes.len().div_ceil(1500).max(1);
     let mut places: Vec<usize> = bytes.clone().step_by(step).chain([bytes.end]).collect();
     fastrand::Rng::with_seed(seed).shuffle(&mut places);
     for at in places {
         for cut in [true, false] {
-            if started.elapsed() > TIME || (cut && new.len() <= old.len()) {
+            if started.elapsed() > time || (cut && new.len() <= old.len()) {
                 continue;
             }
             let end = if cut { "the file is truncated" } else { "the rest of the file keeps its old contents" };
@@ -153,11 +172,11 @@ async fn judge_one<S: Subject>(root: &S, trial: &Path, seed: u64, what: &str) ->
         |unreadable: Unreadable| WHY.violation(format!("after {what}, the store is readable"), unreadable.describe());
     let store = WHY.ok(&format!("after {what}, opening the store"), subject.open().await)?;
     let shown = subject.read(&store).await.map_err(unreadable)?;
-    let (before, after) = expected(&subject, seed);
-    if shown != before && shown != after {
+    let History { possible, state: after, .. } = expected(&subject, seed);
+    if !possible.contains(&shown) {
         let expected = format!(
             "after {what}, the store contains either all of that write or none of it: [{}] or [{}]",
-            subject.describe(&before),
+            subject.describe(&possible[0]),
             subject.describe(&after)
         );
         return Err(WHY.violation(expected, subject.describe(&shown)));
@@ -175,14 +194,14 @@ async fn judge_one<S: Subject>(root: &S, trial: &Path, seed: u64, what: &str) ->
     WHY.equal(&when, subject.describe(&shown), subject.describe(&history.state))
 }
 
-/// The states before and after the torn call. The history begins in an empty store.
-fn expected<S: Subject>(subject: &S, seed: u64) -> (S::State, S::State) {
+/// The history that ends with the torn call. It begins in an empty store.
+fn expected<S: Subject>(subject: &S, seed: u64) -> History<'_, S> {
     let mut history = History::new(subject, subject.empty(), seed, false);
     for _ in 0..BEFORE {
         history.step(Style::Unflushed);
     }
     history.step(Style::Flush);
-    let before = history.state.clone();
+    history.settle();
     history.step(Style::Unflushed);
-    (before, history.state)
+    history
 }

@@ -77,6 +77,7 @@ macro_rules! __kv_store_laws {
                 replace_all_is_durable_on_return
                 replaced_values_stay_away_after_a_delete
                 a_second_open_is_locked
+                two_directories_are_independent
                 random_histories_match_the_model
                 sizes_up_to_the_limits_are_stored
                 reclaiming_space_changes_nothing
@@ -90,6 +91,7 @@ macro_rules! __kv_store_laws {
                 copies_of_a_stopped_process_hold_a_prefix
                 crash_images_hold_a_prefix
                 power_cut_loses_nothing_flushed
+                what_open_shows_is_durable
                 a_torn_tail_is_cut
                 damage_is_corrupt_and_never_an_empty_store
                 damage_below_an_open_store_is_noticed
@@ -132,6 +134,7 @@ impl KvStoreTestSuite {
 
 impl<B: KvStoreBuilder> Suite<B> for KvStoreTestSuite {
     const NAME: &'static str = SUITE;
+    const ADDED_LAWS: &'static [&'static str] = &["two_directories_are_independent", "what_open_shows_is_durable"];
 
     fn laws() -> Vec<Law<B>> {
         crate::__kv_store_laws! { __laws { laws } }

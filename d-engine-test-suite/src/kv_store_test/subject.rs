@@ -4,12 +4,13 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use d_engine_core::{Direction, Error, KeyRange, KvStore, WriteBatch, WriteOp, checksum};
+use d_engine_core::{Direction, Error, KeyRange, KvStore, StoreLimits, WriteBatch, WriteOp, checksum};
 
 use super::KvStoreBuilder;
 use super::call::{KvCall, Map, Replace, Span};
 use crate::crash::redirect::BuilderIn;
-use crate::crash::subject::{Style, Subject, Unreadable};
+use crate::crash::subject::{Overlapping, Style, Subject, Unreadable};
+use crate::model::data::largest_batch;
 
 /// The store of a builder.
 pub(crate) struct Kv<'b, B>(pub(crate) BuilderIn<'b, B>);
@@ -60,6 +61,7 @@ impl<B: KvStoreBuilder> Subject for Kv<'_, B> {
     type State = Map;
 
     const NAME: &'static str = "key-value store";
+    const OVERLAPPING: &'static str = "another thread's flush()";
     const TOUR: u64 = 12;
     const BULK: u64 = 16;
     const SUITE: &'static str = super::SUITE;
@@ -151,6 +153,20 @@ impl<B: KvStoreBuilder> Subject for Kv<'_, B> {
         }
     }
 
+    fn limits(&self, store: &Self::Store) -> StoreLimits {
+        store.store_limits()
+    }
+
+    fn largest(&self, _: &Map, limits: StoreLimits) -> Option<KvCall> {
+        let keys = [Bytes::from(vec![b'a'; limits.key_bytes()])].into_iter().chain((0..).map(crate::entries::key));
+        Some(KvCall::puts(keys.zip(largest_batch(limits.value_bytes()))))
+    }
+
+    fn overlapping(&self, store: &Self::Store) -> Overlapping {
+        let store = Arc::clone(store);
+        Box::new(move || store.flush())
+    }
+
     fn flush(&self) -> KvCall {
         KvCall::Flush
     }
@@ -203,10 +219,9 @@ impl<B: KvStoreBuilder> Subject for Kv<'_, B> {
     }
 
     fn describe(&self, state: &Map) -> String {
-        let all: Vec<u8> =
-            state.iter().flat_map(|(key, value)| [&key[..], b"\0", &value[..], b"\0"].concat()).collect();
+        let all: Vec<&[u8]> = state.iter().flat_map(|(key, value)| [&key[..], b"\0", &value[..], b"\0"]).collect();
         let marker = state.get(MARKER).map(|value| String::from_utf8_lossy(value).into_owned());
         let marker = marker.unwrap_or_else(|| "none".into());
-        format!("{} keys, marker {marker}, checksum {:08x}", state.len(), checksum(&[&all]))
+        format!("{} keys, marker {marker}, checksum {:08x}", state.len(), checksum(&all))
     }
 }

@@ -1,6 +1,7 @@
 //! Lengths and bytes at which encodings tend to break.
 
 use bytes::Bytes;
+use d_engine_core::StoreLimits;
 use fastrand::Rng;
 
 /// Terminators, separators, wildcards, letters that differ only in case, and the ends of signed and unsigned bytes.
@@ -50,3 +51,15 @@ pub(crate) fn lengths() -> impl Iterator<Item = usize> {
 
 /// More items than a 16-bit counter holds.
 pub(crate) const MANY: usize = 66_000;
+/// More than 4,096 items, but few enough to read one by one after each crash.
+pub(crate) const SOME_THOUSANDS: usize = 4_200;
+
+/// The payloads of a batch that is large in every way: one of `longest` bytes, thousands of short ones, and nearly 64 MiB in total.
+pub(crate) fn largest_batch(longest: usize) -> Vec<Bytes> {
+    const MIB: usize = 1 << 20;
+    // Four such bytes are never a plausible length, so a store that searches a torn tail for records does not take quadratic time.
+    let block: Vec<u8> = noise(&mut Rng::with_seed(7), 262_147).iter().map(|byte| byte | 0x80).collect();
+    let data = Bytes::from(block.repeat(longest / block.len() + 2));
+    let lengths = [vec![8; SOME_THOUSANDS], vec![longest], vec![MIB; (StoreLimits::BATCH_BYTES - longest) / MIB - 1]];
+    lengths.concat().into_iter().enumerate().map(|(at, len)| data.slice(at..at + len)).collect()
+}

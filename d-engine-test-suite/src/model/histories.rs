@@ -8,7 +8,10 @@ use fastrand::Rng;
 use super::{Checked, is_quick};
 use crate::suite::law::{LawResult, Violation, held, unwinding};
 
-const HISTORIES: u64 = 16;
+/// Every store runs `HISTORIES_MIN` histories, and a fast one runs more until `TIME` is over.
+const HISTORIES_MIN: u64 = 16;
+const HISTORIES_MAX: u64 = 1_000;
+const TIME: Duration = Duration::from_secs(10);
 const QUICK_HISTORIES: u64 = 4;
 const STEPS: usize = 50;
 const SHRINK_TIME_MAX: Duration = Duration::from_secs(10);
@@ -33,7 +36,11 @@ pub(crate) trait Model: Sync {
 }
 
 pub(crate) async fn check<M: Model>(model: &M) -> LawResult {
-    for seed in 0..if is_quick() { QUICK_HISTORIES } else { HISTORIES } {
+    let started = Instant::now();
+    for seed in 0..if is_quick() { QUICK_HISTORIES } else { HISTORIES_MAX } {
+        if seed >= HISTORIES_MIN && started.elapsed() > TIME {
+            break;
+        }
         let steps = history(M::KINDS, seed);
         if let Some(failure) = failure_of(model, &steps).await {
             let (violation, calls) = shrink(model, steps, failure).await;

@@ -2,6 +2,7 @@
 //!
 //! The models use trait objects, so that they are compiled once instead of once per store.
 
+pub(crate) mod atomic;
 pub(crate) mod data;
 pub(crate) mod histories;
 pub(crate) mod races;

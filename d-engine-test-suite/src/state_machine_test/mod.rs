@@ -123,7 +123,9 @@ macro_rules! __state_machine_laws {
                 an_installed_snapshot_is_durable_on_return
                 reset_is_durable_on_return
                 earlier_revisions_read_as_they_were
+                two_directories_are_independent
                 random_histories_match_the_model
+                sizes_up_to_the_limits_are_stored
                 concurrent_calls_match_the_model
             }
             crash_laws {
@@ -134,6 +136,8 @@ macro_rules! __state_machine_laws {
                 copies_of_a_stopped_process_hold_one_moment
                 crash_images_hold_one_moment
                 power_cut_leaves_one_moment
+                what_open_shows_is_durable
+                a_torn_tail_is_cut
                 damage_is_corrupt_and_never_another_state
                 damage_below_an_open_machine_is_noticed
                 a_failed_write_or_sync_is_an_error
@@ -175,6 +179,12 @@ impl StateMachineTestSuite {
 
 impl<B: StateMachineBuilder> Suite<B> for StateMachineTestSuite {
     const NAME: &'static str = SUITE;
+    const ADDED_LAWS: &'static [&'static str] = &[
+        "two_directories_are_independent",
+        "sizes_up_to_the_limits_are_stored",
+        "what_open_shows_is_durable",
+        "a_torn_tail_is_cut",
+    ];
 
     fn laws() -> Vec<Law<B>> {
         crate::__state_machine_laws! { __laws { laws } }

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use d_engine_core::{Entry, EntryKind, Error, LogId, Membership, SnapshotMetadata, StateMachine};
+use d_engine_core::{Entry, EntryKind, Error, LogId, Membership, SnapshotMetadata, StateMachine, StoreLimits};
 use tempfile::TempDir;
 
 use super::StateMachineBuilder;
 use super::snapshots::files;
 use crate::crash::redirect::BuilderIn;
-use crate::crash::subject::{Style, Subject, Unreadable};
+use crate::crash::subject::{Overlapping, Style, Subject, Unreadable};
 use crate::entries;
+use crate::model::data::SOME_THOUSANDS;
 use crate::suite::show::Show;
 
 /// The machine of a builder.
@@ -98,6 +99,7 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
 
     const NAME: &'static str = "state machine";
     const SUITE: &'static str = super::SUITE;
+    const OVERLAPPING: &'static str = "another thread's flush()";
     const TOUR: u64 = 6;
     const MAY_BEGIN_ANEW: bool = true;
 
@@ -174,6 +176,15 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
             79.. if style == Style::Mixed => MachineCall::Flush,
             _ => MachineCall::Apply(indexes(state.last.index, most, random), term),
         }
+    }
+
+    fn largest(&self, state: &Applied, _: StoreLimits) -> Option<MachineCall> {
+        Some(MachineCall::Apply((state.last.index + 1..).take(SOME_THOUSANDS).collect(), state.last.term.max(1)))
+    }
+
+    fn overlapping(&self, store: &Self::Store) -> Overlapping {
+        let store = Arc::clone(store);
+        Box::new(move || store.flush())
     }
 
     fn flush(&self) -> MachineCall {

@@ -84,6 +84,7 @@ macro_rules! __storage_engine_laws {
                 reset_is_durable_on_return
                 removed_entries_stay_away_after_a_purge
                 a_second_open_is_locked
+                two_directories_are_independent
                 random_histories_match_the_model
                 sizes_up_to_the_limits_are_stored
                 concurrent_calls_match_the_model
@@ -146,6 +147,7 @@ impl StorageEngineTestSuite {
 
 impl<B: StorageEngineBuilder> Suite<B> for StorageEngineTestSuite {
     const NAME: &'static str = SUITE;
+    const ADDED_LAWS: &'static [&'static str] = &["two_directories_are_independent"];
 
     fn laws() -> Vec<Law<B>> {
         crate::__storage_engine_laws! { __laws { laws } }

@@ -3,13 +3,16 @@
 use std::sync::Arc;
 
 use d_engine_core::{
-    Entry, EntryKind, Error, HardState, Identity, LogId, LogStore, MetaStore, StorageEngine, checksum,
+    ENTRY_HEADER_LEN, Entry, EntryKind, Error, HardState, Identity, LogId, LogStore, MetaStore, StorageEngine,
+    StoreLimits, checksum,
 };
 
 use super::StorageEngineBuilder;
 use crate::crash::redirect::BuilderIn;
-use crate::crash::subject::{Style, Subject, Unreadable};
+use crate::crash::subject::{Overlapping, Style, Subject, Unreadable};
 use crate::entries::batch;
+use crate::model::data::largest_batch;
+use crate::model::races::wait;
 use crate::suite::show::Show;
 
 /// The log of an engine.
@@ -162,6 +165,7 @@ impl<B: StorageEngineBuilder> Subject for Log<'_, B> {
     type State = LogState;
 
     const NAME: &'static str = "log";
+    const OVERLAPPING: &'static str = "scrub()";
     const TOUR: u64 = TOUR;
     const BULK: u64 = 32;
     const SUITE: &'static str = super::SUITE;
@@ -287,6 +291,22 @@ impl<B: StorageEngineBuilder> Subject for Log<'_, B> {
         }
     }
 
+    fn limits(&self, store: &Self::Store) -> StoreLimits {
+        store.log_store().store_limits()
+    }
+
+    fn largest(&self, state: &LogState, limits: StoreLimits) -> Option<LogCall> {
+        let (last, payloads) = (state.last(), largest_batch(limits.entry_bytes() - ENTRY_HEADER_LEN));
+        let entry = |(index, data)| Entry::new(index, last.term.max(1), EntryKind::Command, data);
+        Some(LogCall::Persist((last.index + 1..).zip(payloads).map(entry).collect()))
+    }
+
+    // A node never flushes its log during a write.
+    fn overlapping(&self, store: &Self::Store) -> Overlapping {
+        let log = store.log_store();
+        Box::new(move || wait(log.scrub(&mut ())))
+    }
+
     fn flush(&self) -> LogCall {
         LogCall::Flush
     }
@@ -308,7 +328,7 @@ impl<B: StorageEngineBuilder> Subject for Log<'_, B> {
     }
 
     fn describe(&self, state: &LogState) -> String {
-        let all: Vec<u8> = state.entries.iter().flat_map(|entry| entry.encode().to_vec()).collect();
+        let all = state.entries.iter().map(Entry::encode).collect::<Vec<_>>().concat();
         let (count, last) = (state.entries.len(), state.last());
         format!("{count} entries after {}, last entry {last}, checksum {:08x}", state.purged, checksum(&[&all]))
     }
@@ -342,6 +362,7 @@ impl<B: StorageEngineBuilder> Subject for Vote<'_, B> {
     type State = Option<HardState>;
 
     const NAME: &'static str = "vote";
+    const OVERLAPPING: &'static str = "MetaStore::scrub()";
     const TOUR: u64 = 4;
     const SUITE: &'static str = super::SUITE;
 
@@ -398,6 +419,15 @@ impl<B: StorageEngineBuilder> Subject for Vote<'_, B> {
         let identity = Identity::unformed(number, u128::from(random.u64(..)));
         let identity = (random.u8(..4) > 0).then(|| if random.bool() { identity.form(5) } else { identity });
         VoteCall::Save(HardState::new(term, voted_for, identity))
+    }
+
+    fn largest(&self, _: &Option<HardState>, _: StoreLimits) -> Option<VoteCall> {
+        None
+    }
+
+    fn overlapping(&self, store: &Self::Store) -> Overlapping {
+        let meta = store.meta_store();
+        Box::new(move || meta.scrub(&mut ()))
     }
 
     fn flush(&self) -> VoteCall {

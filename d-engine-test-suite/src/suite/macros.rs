@@ -143,6 +143,16 @@ macro_rules! shared_builder_methods {
             None
         }
 
+        /// Crashes the server that holds the data, so that it loses whatever it has not made durable, and returns once it accepts
+        /// connections again. If the data is outside the directory, the power-cut laws call this instead of cutting the power. They
+        /// require `at`, and the other laws of this process wait for them.
+        ///
+        /// # Errors
+        /// The default returns `Unsupported`, and those laws are then not checked. Any other error fails the law.
+        fn crash_server(&self) -> Result<(), d_engine_core::Error> {
+            Err(d_engine_core::Error::unsupported("crashing the server"))
+        }
+
         /// Returns the names of the laws that the store is known to break, each with an explanation. They are reported as known
         /// failures, never as held, and do not fail the tests. List them in the store's documentation too.
         fn known_failures(&self) -> &'static [(&'static str, &'static str)] {

@@ -7,6 +7,7 @@ pub(crate) mod law;
 mod macros;
 mod report;
 pub(crate) mod show;
+pub(crate) mod turns;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -20,6 +21,7 @@ use d_engine_core::Error;
 use law::{LawResult, Outcome, conclude, not_checked, on_a_runtime, panicked, say, unwinding, weigh};
 pub(crate) use macros::{__laws, shared_builder_methods};
 use report::Report;
+use turns::Shared;
 
 use crate::crash::process::{Child, is_child, job};
 use crate::{crash, performance};
@@ -29,6 +31,9 @@ use crate::{crash, performance};
 pub trait Suite<B: Sync> {
     /// The name in reports, and in the jobs of other processes.
     const NAME: &'static str;
+
+    /// The laws that are newer than the `except` lists of released programs, and therefore pass if they cannot be checked.
+    const ADDED_LAWS: &'static [&'static str];
 
     /// Every law, in the order of the report.
     fn laws() -> Vec<Law<B>>;
@@ -103,7 +108,9 @@ pub fn check_law<S: Suite<B>, B: Sync>(name: &str, module_path: &str, builder: f
 pub fn check_law_strictly<S: Suite<B>, B: Sync>(name: &str, module_path: &str, builder: fn() -> B) {
     let fix = "remove the cause, or add the law to the macro's `except` list, which marks its test as ignored";
     match result_of::<S, B>(name, module_path, builder) {
-        Ok(Outcome::NotChecked { why }) => panic!("the law `{name}` was not checked: {why}\n  fix: {fix}"),
+        Ok(Outcome::NotChecked { why }) if !S::ADDED_LAWS.contains(&name) => {
+            panic!("the law `{name}` was not checked: {why}\n  fix: {fix}")
+        }
         Ok(Outcome::KnownFailure { evidence }) => panic!("the law `{name}` is known to fail: {evidence}\n  fix: {fix}"),
         result => conclude(name, result),
     }
@@ -112,10 +119,13 @@ pub fn check_law_strictly<S: Suite<B>, B: Sync>(name: &str, module_path: &str, b
 /// Checks one law, and adds a remedy to a violation if the suite can find one.
 fn result_of<S: Suite<B>, B: Sync>(name: &str, module_path: &str, builder: fn() -> B) -> LawResult {
     on_a_runtime(Box::pin(async {
+        let _turn = Shared::wait();
         let (builder, child) = (builder(), Child::of(module_path));
         let result = unwinding(check_by_name::<S, B>(name, &builder, &child)).await.and_then(|result| result);
         match weigh(name, S::known_failures(&builder), result) {
             Err(mut violation) => {
+                // A law that crashes the server has given up its share.
+                let _turn = Shared::wait();
                 if let Some(simpler) = simplest_failure::<S, B>(name, &builder).await {
                     violation =
                         violation.with_note("see", format!("the simpler law `{simpler}` fails too; start there"));
@@ -175,13 +185,18 @@ pub(crate) async fn run_all_with<S: Suite<B>, B: Sync>(builder: B, child: &Child
             report.add(law.name, not_checked("a simpler law has failed"));
             continue;
         }
+        let _turn = Shared::wait();
         let result = unwinding((law.check)(&builder, child)).await.and_then(|result| result);
         report.add(law.name, weigh(law.name, known, result));
     }
-    let results = check_in_parallel(&isolated, |law| on_a_runtime((law.check)(&builder, child)));
+    let results = check_in_parallel(&isolated, |law| {
+        let _turn = Shared::wait();
+        on_a_runtime((law.check)(&builder, child))
+    });
     for (law, result) in isolated.iter().zip(results) {
         report.add(law.name, weigh(law.name, known, result));
     }
+    let _turn = Shared::wait();
     let remedy = if report.is_broken() { S::remedy(&builder).await } else { None };
     report.finish(S::NAME, remedy)
 }
@@ -204,6 +219,7 @@ fn check_in_parallel<L: Sync>(laws: &[L], check: impl Fn(&L) -> LawResult + Sync
 /// # Panics
 /// If the store is slower than the published limits, or fails.
 pub fn check_performance<S: Suite<B>, B: Sync>(builder: fn() -> B) {
+    let _turn = Shared::wait();
     let checked = on_a_runtime(Box::pin(async { run_performance::<S, B>(builder()).await }));
     checked.unwrap_or_else(|error| panic!("{error}"));
 }

@@ -82,6 +82,11 @@ faults! {
     MalformedSnapshotMovesTheMarker
     FlushReadsTheMarkerLate
     TemporaryFileMustBeNew
+    FlushForgetsAConcurrentWrite
+    FlushJoinsAnEarlierFlush
+    HugeRecordIsNotSynced
+    HugeBatchIsWrittenInHalves
+    ReadersSeeHalfAHugeBatch
 }
 
 thread_local! {
@@ -106,4 +111,17 @@ pub(crate) fn in_halves<T>(mut batch: Vec<T>, mut apply: impl FnMut(Vec<T>)) {
     apply(batch);
     std::thread::sleep(std::time::Duration::from_millis(1));
     apply(second);
+}
+
+/// Whether the toys have this fault, and a batch of `len` items is large enough to trigger it.
+pub(crate) fn is_huge(fault: Fault, len: usize) -> bool {
+    is(fault) && len > 4_096
+}
+
+/// Applies a batch in two steps, with a pause that takes most of the time of the call.
+pub(crate) fn in_slow_halves<T, E>(batch: &[T], mut apply: impl FnMut(&[T]) -> Result<(), E>) -> Result<(), E> {
+    let (first, second) = batch.split_at(batch.len() / 2);
+    apply(first)?;
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    apply(second)
 }

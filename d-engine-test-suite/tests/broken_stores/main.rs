@@ -3,8 +3,10 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
 
+mod combined;
 mod digests;
 mod every_method;
+mod external;
 mod fault;
 mod in_memory;
 mod minimal_machines;
@@ -130,6 +132,9 @@ mod faults_of_crashes {
         a_file_whose_new_name_is_not_synced: NewNameIsNotSynced, correct_log, log_laws::what_is_flushed_is_synced;
         a_flush_that_keeps_some_in_memory: FlushKeepsSomeInMemory, correct_log, log_laws::kill_nine_loses_nothing_flushed;
         an_open_that_shows_what_is_not_durable: OpenShowsWhatIsNotDurable, correct_log, log_laws::what_open_shows_is_durable;
+        an_open_that_shows_keys_that_are_not_durable: OpenShowsWhatIsNotDurable, correct_kv, kv_laws::what_open_shows_is_durable;
+        an_open_that_shows_a_state_that_is_not_durable: OpenShowsWhatIsNotDurable, correct_machine, machine_laws::what_open_shows_is_durable;
+        a_torn_tail_that_a_machine_refuses: TornTailIsRefused, correct_machine, machine_laws::a_torn_tail_is_cut;
         a_first_open_that_writes_in_place: FirstOpenWritesInPlace, correct_log, log_laws::a_crash_in_the_first_open_costs_nothing;
         a_second_process_that_is_allowed: SecondProcessIsAllowed, correct_log, log_laws::a_second_process_is_locked;
         a_lock_that_outlives_its_process: LockOutlivesItsProcess, correct_log, log_laws::a_second_process_is_locked;

@@ -136,7 +136,7 @@ impl ToyFile {
         }
         let held_back = std::mem::take(&mut self.held_back);
         self.write(&held_back)?;
-        if is(Fault::FlushDoesNotSync) {
+        if is(Fault::FlushDoesNotSync) || is(Fault::HugeRecordIsNotSynced) && self.end > 4 * FILE_BYTES {
             return Ok(());
         }
         match self.spend().and_then(|()| self.file.sync_data()) {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use d_engine_core::{Direction, Error, KeyRange, KvStore, Result, WriteBatch, WriteOp};
 
-use crate::fault::{Fault, is};
+use crate::fault::{Fault, in_slow_halves, is, is_huge};
 use crate::toy_dir::ToyDir;
 use crate::toy_file::ToyFile;
 
@@ -16,10 +16,12 @@ type Map = BTreeMap<Bytes, Bytes>;
 struct State {
     file: ToyFile,
     map: Map,
+    is_dirty: bool,
 }
 
 pub(crate) struct ToyKv {
     state: Mutex<State>,
+    flushing: Mutex<()>,
 }
 
 impl ToyKv {
@@ -40,7 +42,7 @@ impl ToyKv {
                 }
             }
         }
-        Ok(Self { state: Mutex::new(State { file, map }) })
+        Ok(Self { state: Mutex::new(State { file, map, is_dirty: false }), flushing: Mutex::new(()) })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -123,11 +125,21 @@ impl KvStore for ToyKv {
             batch.ops.sort_unstable_by_key(|(WriteOp::Put(key, _) | WriteOp::Delete(key))| key.clone());
         }
         let mut state = self.state();
+        state.is_dirty = true;
         if is(Fault::BatchIsWrittenInHalves) {
             let (one, other) = batch.ops.split_at(batch.ops.len() / 2);
             state.file.append(&[encode(one), encode(other)])?;
+        } else if is_huge(Fault::HugeBatchIsWrittenInHalves, batch.ops.len()) {
+            in_slow_halves(&batch.ops, |half| state.file.append(&[encode(half)]))?;
         } else {
             state.file.append(&[encode(&batch.ops)])?;
+        }
+        if is_huge(Fault::ReadersSeeHalfAHugeBatch, batch.ops.len()) {
+            drop(state);
+            return in_slow_halves(&batch.ops, |half| {
+                apply(&mut self.state().map, half.to_vec());
+                Ok(())
+            });
         }
         if is(Fault::ReadersSeeHalfABatch) {
             drop(state);
@@ -153,6 +165,25 @@ impl KvStore for ToyKv {
     }
 
     fn flush(&self) -> Result<(), Error> {
+        let sync_slowly = || {
+            let synced = self.state().file.sync();
+            std::thread::sleep(std::time::Duration::from_millis(50));
+            synced
+        };
+        if is(Fault::FlushForgetsAConcurrentWrite) {
+            if self.state().is_dirty {
+                sync_slowly()?;
+                self.state().is_dirty = false;
+            }
+            return Ok(());
+        }
+        if is(Fault::FlushJoinsAnEarlierFlush) {
+            let Ok(_flushing) = self.flushing.try_lock() else {
+                drop(self.flushing.lock());
+                return Ok(());
+            };
+            return sync_slowly();
+        }
         self.state().file.sync()
     }
 }

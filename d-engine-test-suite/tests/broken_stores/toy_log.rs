@@ -11,7 +11,7 @@ use d_engine_core::{
     ENTRY_HEADER_LEN, Entry, EntryKind, Error, HardState, LogId, LogStore, MetaStore, Result, StorageEngine,
 };
 
-use crate::fault::{Fault, is};
+use crate::fault::{Fault, in_slow_halves, is, is_huge};
 use crate::toy_dir::{ToyDir, replace};
 use crate::toy_disk::Power;
 use crate::toy_file::ToyFile;
@@ -197,11 +197,20 @@ impl LogStore for ToyLog {
             let (one, other) = entries.split_at(entries.len() / 2);
             let halves = [one, other].map(entries_record);
             log.file.append(if one.is_empty() { &halves[1..] } else { &halves })?;
+        } else if is_huge(Fault::HugeBatchIsWrittenInHalves, entries.len()) {
+            in_slow_halves(&entries, |half| log.file.append(&[entries_record(half)]))?;
         } else {
             log.file.append(&[entries_record(&entries)])?;
         }
         if is(Fault::CacheKeepsWhatWasReplaced) && entries.len() <= CACHED_MAX {
             log.stale.extend(entries.iter().map(|entry| (entry.index, entry.clone())));
+        }
+        if is_huge(Fault::ReadersSeeHalfAHugeBatch, entries.len()) {
+            drop(log);
+            return in_slow_halves(&entries, |half| {
+                self.log().content.entries.extend_from_slice(half);
+                Ok(())
+            });
         }
         if is(Fault::ReadersSeeHalfABatch) {
             drop(log);

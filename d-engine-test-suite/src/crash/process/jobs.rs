@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::crash::process::{Child, FIELD, SILENCE_MAX, Said, report_progress, say_to_parent, wait_for_word};
 use crate::crash::redirect;
 use crate::crash::subject::{History, Style, Subject};
-use crate::crash::{damage, failed_calls, failed_methods, full_disk, torn};
+use crate::crash::{damage, failed_calls, failed_methods, full_disk, largest, raced, torn};
 use crate::reopen::open_patiently;
 use crate::suite::law::{LawResult, Outcome, Violation, Why};
 
@@ -20,7 +20,9 @@ pub(crate) async fn run_job<S: Subject>(root: &S, job: &[OsString]) {
     }
     let dir = Path::new(dir);
     match (*task, arguments) {
-        ("write", [seed, phases]) => write(root, dir, number(seed), phases).await,
+        ("write", [seed, phases]) => write(root, dir, number(seed), Workload::Phases(phases)).await,
+        ("raced", [seed]) => write(root, dir, number(seed), Workload::Raced).await,
+        ("largest", [seed]) => write(root, dir, number(seed), Workload::Largest).await,
         ("damage", []) => answer(damage::judge(root, false).await),
         ("damage below", []) => answer(damage::judge(root, true).await),
         ("torn", [seed]) => answer(torn::judge(root, dir, number(seed)).await),
@@ -36,8 +38,14 @@ fn number(text: &str) -> u64 {
     text.parse().unwrap_or_default()
 }
 
-/// Writes a history, and says after which call everything is durable.
-async fn write<S: Subject>(root: &S, dir: &Path, seed: u64, phases: &str) {
+enum Workload<'a> {
+    Phases(&'a str),
+    Raced,
+    Largest,
+}
+
+/// Opens the store, reports its state, and runs the workload.
+async fn write<S: Subject>(root: &S, dir: &Path, seed: u64, workload: Workload<'_>) {
     let Some(subject) = root.at(dir) else { return };
     if let Some(link) = redirect::link() {
         say_to_parent(&["link", &link.to_string_lossy()]);
@@ -51,13 +59,26 @@ async fn write<S: Subject>(root: &S, dir: &Path, seed: u64, phases: &str) {
         Err(unreadable) => return say_to_parent(&["failed", &unreadable.describe()]),
     };
     say_to_parent(&["open", &subject.describe(&state)]);
-    let mut history = History::new(&subject, state, seed, subject.writes_are_durable(&store));
+    let written = match workload {
+        Workload::Phases(phases) => return write_phases(&subject, &store, state, seed, phases).await,
+        Workload::Raced => raced::write(&subject, &store, state, seed).await,
+        Workload::Largest => largest::write(&subject, &store, &state).await,
+    };
+    if let Err(violation) = written {
+        let (expected, found) = violation.parts();
+        say_to_parent(&["failed", &format!("expected that {expected}, but found {found}")]);
+    }
+}
+
+/// Writes a history, and reports each call after which everything is durable.
+async fn write_phases<S: Subject>(subject: &S, store: &S::Store, state: S::State, seed: u64, phases: &str) {
+    let mut history = History::new(subject, state, seed, subject.writes_are_durable(store));
     for phase in phases.split(',') {
         let Some((style, calls)) = phase.split_once(':') else { return };
         let Some(style) = Style::of(style) else { return };
         for _ in 0..number(calls) {
             let (call, durable) = history.step(style);
-            if let Err(error) = subject.run(&store, call.clone()).await {
+            if let Err(error) = subject.run(store, call.clone()).await {
                 return say_to_parent(&["failed", &format!("call {} failed: {error}", history.calls)]);
             }
             if durable {

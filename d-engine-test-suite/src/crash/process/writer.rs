@@ -46,7 +46,21 @@ impl<S: Subject> Setup<'_, S> {
         Ok(Writer::watching(self, process, state, seed))
     }
 
-    /// The same, once the process has opened the store.
+    /// Starts a process that opens the store of `dir`, and makes the calls of `job`.
+    pub(crate) fn job_writer(
+        &self,
+        job: &str,
+        dir: &Path,
+        state: &S::State,
+        seed: u64,
+    ) -> Result<Writer<'_, S>, Violation> {
+        let seed_text = OsString::from(seed.to_string());
+        let process =
+            self.child.start(self.why, &[job.as_ref(), S::NAME.as_ref(), dir.as_os_str(), &seed_text], &[])?;
+        Ok(Writer::watching(self, process, state, seed))
+    }
+
+    /// Like [`Self::writer`], but waits until the process has opened the store.
     pub(crate) fn open_writer(
         &self,
         dir: &Path,
@@ -92,8 +106,13 @@ impl<'a, S: Subject> Writer<'a, S> {
 
     /// Lets a process that has ended a phase make the calls of the next one.
     pub(crate) fn next_phase(&mut self) -> Result<(), Violation> {
-        self.why.ok("resuming the writer process", self.process.send_word().map_err(Error::from))?;
+        self.resume()?;
         self.wait_for("end").map(drop)
+    }
+
+    /// Starts the next phase without waiting for its end.
+    pub(crate) fn resume(&mut self) -> Result<(), Violation> {
+        self.why.ok("resuming the writer process", self.process.send_word().map_err(Error::from))
     }
 
     /// Lets the process write until `durable_calls` more are durable or the time is over.

@@ -82,6 +82,13 @@ impl Traced {
         Self { place, lines: trace::lines(trace), styles: vec![Style::Tour; calls as usize] }
     }
 
+    /// Returns whether the process has synced or renamed a file in its last phase.
+    pub(super) fn last_phase_orders_its_writes(&self) -> bool {
+        let calls: Vec<_> = self.lines.iter().filter_map(trace::call).collect();
+        let phase = calls.rsplit(|call| said(call).is_some_and(|said| said == "end")).nth(1).unwrap_or_default();
+        phase.iter().any(|call| call.name.contains("sync") || call.name.starts_with("rename"))
+    }
+
     /// The same once more, call by call.
     pub(crate) fn replay<'a, S: Subject>(&'a self, setup: &'a Setup<'_, S>) -> Replay<'a, S> {
         let history = History::new(&setup.subject, setup.subject.empty(), SEED, setup.durable_writes);

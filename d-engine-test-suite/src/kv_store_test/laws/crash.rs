@@ -30,6 +30,10 @@ crash_laws! { KvStoreBuilder:
     power_cut_loses_nothing_flushed = power_cut of Kv,
         "the log is purged after flush() or replace_all() returns, so lost data cannot be recovered from \
          the log";
+    /// Everything that is recovered after kill -9 survives a subsequent power cut.
+    what_open_shows_is_durable = open_is_durable of Kv,
+        "a node relies on the state that it recovers at startup, so that state must be on disk, not just in the \
+         page cache";
     /// A partly written, unflushed write is discarded, and later writes survive the next restart.
     a_torn_tail_is_cut = torn of Kv,
         "a crash can leave an unflushed write partially on disk, and the node must still be able to start";

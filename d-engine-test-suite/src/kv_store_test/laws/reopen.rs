@@ -5,6 +5,9 @@ use std::sync::Arc;
 use d_engine_core::{Direction, Error, KeyRange, KvStore, WriteBatch};
 
 use super::{KvStoreBuilder, Pair, expect_content, fresh, numbered, of_every_kind, pair, puts, reopen};
+use crate::crash::location::independent;
+use crate::crash::redirect::BuilderIn;
+use crate::kv_store_test::subject::Kv;
 use crate::model::data::MANY;
 use crate::model::{Checked, is_quick};
 use crate::suite::law::{LawResult, Why, held, not_checked};
@@ -159,4 +162,9 @@ pub async fn a_second_open_is_locked<B: KvStoreBuilder>(builder: &B) -> LawResul
     }
     expect_content(&*reopen(builder, why, store).await?, why, "after a rejected build() and a reopen", &written)?;
     held()
+}
+
+/// A new directory yields an empty store that shares no data with the store of another directory.
+pub async fn two_directories_are_independent<B: KvStoreBuilder>(builder: &B) -> LawResult {
+    independent(Kv(BuilderIn::OwnDirectory(builder))).await
 }

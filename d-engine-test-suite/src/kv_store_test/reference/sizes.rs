@@ -9,6 +9,7 @@ use fastrand::Rng;
 
 use super::{Store, expect_scan, expect_value};
 use crate::kv_store_test::call::{KvCall, Map, Replace, Span};
+use crate::model::atomic::{self, Change};
 use crate::model::data::{MANY, lengths, noise};
 use crate::model::scrubs::Probe;
 use crate::model::{Checked, Checking, Place, is_quick};
@@ -76,7 +77,7 @@ async fn store(place: &dyn Place<Store>, pairs: Map) -> Checked {
     ];
     for (at, call) in calls.into_iter().enumerate() {
         let after = call.show();
-        store.call(WHY, &mut map, call)?;
+        call_during_reads(&store, &mut map, call).await?;
         // Reading everything in every way would take too long while the store is at its largest.
         let observed = match at {
             0 => store.expect_many(WHY, &map, &keys[..keys.len() / 2]),
@@ -90,6 +91,21 @@ async fn store(place: &dyn Place<Store>, pairs: Map) -> Checked {
         expect_scan(WHY, &when, &store, &map, (&Span::ALL, usize::MAX, Direction::Forward))?;
     }
     Ok(())
+}
+
+async fn call_during_reads(store: &Store, map: &mut Map, call: KvCall) -> Checked {
+    // Deleting a range need not be atomic.
+    if matches!(call, KvCall::DeleteRange(_)) {
+        return store.call(WHY, map, call);
+    }
+    let (before, Store(reader)) = (map.clone(), store.clone());
+    call.apply(map);
+    let keys = before.keys().chain(map.keys().filter(|key| !before.contains_key(*key)));
+    let changes =
+        keys.map(|key| Change { key: key.clone(), old: before.get(key).cloned(), new: map.get(key).cloned() });
+    let changes = changes.filter(|change| change.old != change.new).collect();
+    atomic::check(changes, move |key: &Bytes| reader.get(key), async { WHY.ok(&call.show(), call.run(&*store.0)) })
+        .await
 }
 
 fn longer_keys_do_not_exist(store: &Store, len_max: usize) -> Checked {

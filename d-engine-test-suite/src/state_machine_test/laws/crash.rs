@@ -30,6 +30,13 @@ crash_laws! { StateMachineBuilder:
     power_cut_leaves_one_moment = power_cut of Machine,
         "the log is purged after a flush or a snapshot installation, so lost data cannot be recovered \
          from the log";
+    /// Everything that is recovered after kill -9 survives a subsequent power cut.
+    what_open_shows_is_durable = open_is_durable of Machine,
+        "a node relies on the state that it recovers at startup, so that state must be on disk, not just in the \
+         page cache";
+    /// A partly written, unflushed entry is discarded, and later entries survive the next restart.
+    a_torn_tail_is_cut = torn_unless_synced of Machine,
+        "a crash can leave an unflushed write partially on disk, and the node must still be able to start";
     /// A store with corrupted files either returns an error or returns its original contents.
     damage_is_corrupt_and_never_another_state = damage of Machine,
         "a replica with undetected corruption returns different results than the other replicas";

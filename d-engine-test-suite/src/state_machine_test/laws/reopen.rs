@@ -4,7 +4,10 @@ use super::snapshot::NO_SNAPSHOTS;
 use super::{
     Contents, NO_RESET, StateMachineBuilder, apply, emptied, expect_state, fresh, overwrites, reopen, reset, up_to,
 };
+use crate::crash::location::independent;
+use crate::crash::redirect::BuilderIn;
 use crate::state_machine_test::snapshots::{install, take};
+use crate::state_machine_test::subject::Machine;
 use crate::suite::law::{LawResult, Why, held, not_checked};
 
 const VOLATILE: &str = "the state machine is volatile";
@@ -97,4 +100,9 @@ pub async fn reset_is_durable_on_return<B: StateMachineBuilder>(builder: &B) -> 
     machine = reopen(builder, why, machine).await?;
     expect_state(builder, why, &*machine, "after calling reset() and reopening the state machine", &[], 10)?;
     held()
+}
+
+/// A new directory yields an empty store that shares no data with the store of another directory.
+pub async fn two_directories_are_independent<B: StateMachineBuilder>(builder: &B) -> LawResult {
+    independent(Machine(BuilderIn::OwnDirectory(builder))).await
 }

@@ -6,6 +6,7 @@
 pub(super) mod histories;
 mod optional;
 pub(super) mod races;
+pub(super) mod sizes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -8,6 +8,7 @@ use tempfile::TempDir;
 
 use super::{StorageEngineBuilder, expect_log};
 use crate::crash::files::files_below;
+use crate::crash::location::{EXTERNAL, is_external};
 use crate::crash::process::{Child, report_progress};
 use crate::crash::redirect::BuilderIn;
 use crate::crash::subject::Subject;
@@ -96,6 +97,9 @@ pub async fn purge_shrinks_disk_use<B: StorageEngineBuilder>(builder: &B, child:
     let Some(log) = Log(BuilderIn::OwnDirectory(builder)).at(dir.path()) else {
         return checked_elsewhere(child, why, SUITE, "purge_shrinks_disk_use");
     };
+    if is_external(&log).await {
+        return not_checked(EXTERNAL);
+    }
     let engine = why.ok("opening a store in an empty directory", log.open().await)?;
     let builder = &*log.0;
     if engine.is_volatile() {
@@ -145,6 +149,9 @@ pub async fn purge_succeeds_over_damaged_entries<B: StorageEngineBuilder>(builde
     let Some(store) = Log(BuilderIn::OwnDirectory(builder)).at(dir.path()) else {
         return checked_elsewhere(child, why, SUITE, "purge_succeeds_over_damaged_entries");
     };
+    if is_external(&store).await {
+        return not_checked(EXTERNAL);
+    }
     let engine = why.ok("opening a store in an empty directory", store.open().await)?;
     if engine.is_volatile() {
         return not_checked("the engine is volatile");

@@ -3,8 +3,11 @@
 use d_engine_core::{Entry, EntryKind, Error, LogId, LogStore, LogSummary, StorageEngine};
 
 use super::{StorageEngineBuilder, expect_log, fresh, reopen};
+use crate::crash::location::independent;
+use crate::crash::redirect::BuilderIn;
 use crate::entries::{batch, entries, of_every_kind};
 use crate::reopen::open_again;
+use crate::storage_engine_test::subject::{Log, Vote};
 use crate::suite::law::{LawResult, Why, held, not_checked};
 
 const VOLATILE: &str = "the engine is volatile";
@@ -221,4 +224,10 @@ pub async fn a_second_open_is_locked<B: StorageEngineBuilder>(builder: &B) -> La
     let log = why.ok("calling build() after dropping the last handle", reopened)?.log_store();
     expect_log(&*log, why, "after a rejected build() and a reopen", LogId::default(), &entries(1, 3, 1)).await?;
     held()
+}
+
+/// A new directory yields an empty store that shares no data with the store of another directory.
+pub async fn two_directories_are_independent<B: StorageEngineBuilder>(builder: &B) -> LawResult {
+    independent(Log(BuilderIn::OwnDirectory(builder))).await?;
+    independent(Vote(BuilderIn::OwnDirectory(builder))).await
 }

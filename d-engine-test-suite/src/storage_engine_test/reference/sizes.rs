@@ -3,8 +3,10 @@
 use d_engine_core::{ENTRY_HEADER_LEN, Entry, EntryKind, StoreLimits};
 use fastrand::Rng;
 
-use super::Engine;
+use super::{Engine, State};
+use crate::model::atomic::{self, Change};
 use crate::model::data::{MANY, lengths, noise};
+use crate::model::races::wait;
 use crate::model::{Checked, Checking, Place, is_quick};
 use crate::storage_engine_test::subject::LogCall;
 use crate::suite::law::{Why, held, unwinding};
@@ -42,7 +44,10 @@ async fn store(place: &dyn Place<Engine>, lengths: Vec<usize>, batch: usize) -> 
     let replace = LogCall::ReplaceFrom(from, vec![Entry::new(from, 2, EntryKind::Noop, [])]);
     for (calls, rounds) in [(appends, 0), (vec![replace, LogCall::Purge(purged)], 3)] {
         for call in calls {
-            engine.call(WHY, &mut state, call).await?;
+            match call {
+                LogCall::Persist(entries) if batch == MANY => append_during_reads(&engine, &mut state, entries).await?,
+                call => engine.call(WHY, &mut state, call).await?,
+            }
         }
         if rounds > 0 {
             engine.observe(WHY, &state, random, rounds).await?;
@@ -53,4 +58,12 @@ async fn store(place: &dyn Place<Engine>, lengths: Vec<usize>, batch: usize) -> 
         observed.map_err(|violation| violation.with_note("after", "flush() and a reopen"))?;
     }
     Ok(())
+}
+
+async fn append_during_reads(engine: &Engine, state: &mut State, entries: Vec<Entry>) -> Checked {
+    let changes =
+        entries.iter().map(|entry| Change { key: entry.index, old: None, new: Some(entry.clone()) }).collect();
+    let log = engine.log.clone();
+    atomic::check(changes, move |index| wait(log.entry(*index)), engine.call(WHY, state, LogCall::Persist(entries)))
+        .await
 }
