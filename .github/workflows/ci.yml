@@ -94,7 +94,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        lane: [backup, soak, laws, clients, packages, manual, timed, macos, windows, msrv]
+        lane: [backup, postgres, soak, laws, clients, packages, manual, timed, macos, windows, msrv]
         include:
           - { lane: accidents, steps: --only accidents-1 }
           - { lane: accidents, steps: --only accidents-2 }

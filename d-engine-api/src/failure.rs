@@ -36,12 +36,15 @@ pub enum FailureKind {
     CertificateRejected,
     /// Any other failure, including a kind that only a later version knows.
     Other,
+    /// The node's store is unavailable, or has reported an error of its own. If the node has stopped, starting it again may help.
+    Backend,
 }
 
 const NAMES: &[(FailureKind, &str)] = &[
     (FailureKind::DiskFull, "disk_full"),
     (FailureKind::ReadOnly, "read_only"),
     (FailureKind::Damaged, "damaged"),
+    (FailureKind::Backend, "backend"),
     (FailureKind::Diverged, "diverged"),
     (FailureKind::NotAdmitted, "not_admitted"),
     (FailureKind::Rejoining, "rejoining"),

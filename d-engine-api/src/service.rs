@@ -94,9 +94,15 @@ pub trait NodeService: Send + Sync + 'static {
         AccessState::Current
     }
 
-    /// Whether reads of the state machine never wait for a disk. Then the short calls of a connection share one task.
+    /// Whether reads never block the task that polls them. Then the short calls of a connection share one task.
     fn never_waits(&self) -> bool {
         false
+    }
+
+    /// The request timeout, if reads continue while their futures are not polled, so that responses could pile up for a slow client.
+    #[doc(hidden)]
+    fn background_read_timeout(&self) -> Option<std::time::Duration> {
+        None
     }
 
     /// Whether a linearizable read has succeeded here since the node started. Until then its access settings may be of any age.

@@ -95,6 +95,8 @@ pub struct BackendOptions {
     pub tail_bytes: usize,
     /// The maximum size of one log file.
     pub segment_bytes_max: u64,
+    /// Whether to compress the log.
+    pub compresses_log: bool,
     /// The node will replace the stored data with a snapshot, so the file backend need not load it.
     #[doc(hidden)]
     pub is_data_outdated: bool,
@@ -145,6 +147,7 @@ impl Default for BackendOptions {
             cache_bytes: 256 << 20,
             tail_bytes: 16 << 20,
             segment_bytes_max: 64 << 20,
+            compresses_log: false,
             is_data_outdated: false,
             own: OwnOptions::default(),
         }

@@ -56,6 +56,9 @@ macro_rules! forward_log_store {
             fn disk_bytes(&self, range: ::std::ops::RangeInclusive<u64>) -> Option<u64> {
                 self.$field.disk_bytes(range)
             }
+            fn store_metrics(&self) -> Vec<$crate::StoreMetric> {
+                self.$field.store_metrics()
+            }
             fn is_in_doubt(&self) -> bool {
                 self.$field.is_in_doubt()
             }
@@ -85,6 +88,38 @@ macro_rules! forward_meta_store {
             fn scrub(&self, scrubber: &mut dyn $crate::Scrubber) -> $crate::Result<()> {
                 self.$field.scrub(scrubber)
             }
+        }
+    };
+}
+
+/// Within a wrapper's implementation of [`KvStore`](crate::KvStore), forwards the methods that describe the store to a field.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! forward_kv_properties {
+    ($field:tt) => {
+        $crate::forward_kv_properties!($field, may_wait: false);
+    };
+    ($field:tt, may_wait: $may_wait:literal) => {
+        fn memory_bytes(&self) -> Option<u64> {
+            self.$field.memory_bytes()
+        }
+        fn never_waits(&self) -> bool {
+            !$may_wait && self.$field.never_waits()
+        }
+        fn copies_short_values(&self) -> bool {
+            self.$field.copies_short_values()
+        }
+        fn is_volatile(&self) -> bool {
+            self.$field.is_volatile()
+        }
+        fn store_limits(&self) -> $crate::StoreLimits {
+            self.$field.store_limits()
+        }
+        fn store_metrics(&self) -> Vec<$crate::StoreMetric> {
+            self.$field.store_metrics()
+        }
+        fn checkpoints(&self) -> Option<&dyn $crate::Checkpoints> {
+            self.$field.checkpoints()
         }
     };
 }

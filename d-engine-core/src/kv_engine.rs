@@ -12,7 +12,7 @@
 use std::marker::PhantomData;
 use std::ops::{Bound, RangeInclusive};
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -65,7 +65,8 @@ impl<S: KvStore> KvStorageEngine<S> {
         }
         let ends = found.as_deref().map_or(Ok(Ends::default()), Ends::decode)?;
         let is_volatile = store.is_volatile();
-        let log = Arc::new(MapLog { store, writer: Mutex::new(None), ends: RwLock::new(ends) });
+        let log =
+            Arc::new(MapLog { store, writer: Mutex::new(None), ends: Mutex::new(ends), reading: RwLock::default() });
         if found.is_none() {
             log.save(ENDS, ends.encode())?;
         }
@@ -161,8 +162,10 @@ struct MapLog<S: KvStore> {
     store: S,
     /// Locked by who writes. The first failed write or sync, after which all others are refused.
     writer: Mutex<Option<String>>,
-    /// Locked for reading while entries are read.
-    ends: RwLock<Ends>,
+    /// Never locked during a call to the store, which may hang.
+    ends: Mutex<Ends>,
+    /// Shared while entries are read, and exclusive while entries are taken out of the log. Appends do not wait for reads.
+    reading: RwLock<()>,
 }
 
 impl<S: KvStore> MapLog<S> {
@@ -174,12 +177,13 @@ impl<S: KvStore> MapLog<S> {
         }
     }
 
-    fn ends(&self) -> RwLockReadGuard<'_, Ends> {
-        read_lock(&self.ends)
+    fn ends(&self) -> Ends {
+        *lock(&self.ends)
     }
 
     fn set_ends(&self, new: Ends) {
-        *write_lock(&self.ends) = new;
+        let _no_reader = write_lock(&self.reading);
+        *lock(&self.ends) = new;
     }
 
     /// Replaces a record durably, or leaves the old one.
@@ -220,24 +224,25 @@ impl<S: KvStore> MapLog<S> {
     /// The end of the log from `from` on becomes `entries`; the next index, if none is given.
     fn replace_end(&self, from: Option<u64>, entries: &[Entry]) -> Result<()> {
         let mut writer = self.writer()?;
-        let mut ends = write_lock(&self.ends);
+        let ends = self.ends();
         let next = ends.last + 1;
         let from = from.map_or(next, |from| from.min(next));
         ends.expect_kept(from)?;
         Entry::check_contiguous(from, entries)?;
-        let new = Ends { last: from - 1 + entries.len() as u64, ..*ends };
+        let new = Ends { last: from - 1 + entries.len() as u64, ..ends };
         let mut batch = WriteBatch::new();
         batch.put(ENDS, new.encode());
         (from..next).for_each(|index| batch.delete(entry_key(index)));
         entries.iter().for_each(|entry| batch.put(entry_key(entry.index), entry.encode()));
+        let _no_reader = (from < next).then(|| write_lock(&self.reading));
         noted(&mut writer, self.store.write(batch))?;
-        *ends = new;
+        *lock(&self.ends) = new;
         Ok(())
     }
 
     /// The log begins and ends elsewhere, durably on return.
     fn move_ends(&self, writer: &mut Option<String>, new: Ends) -> Result<()> {
-        let old = *self.ends();
+        let old = self.ends();
         noted(writer, self.save(ENDS, new.encode()))?;
         self.set_ends(new);
         let removed =
@@ -250,7 +255,7 @@ impl<S: KvStore> MapLog<S> {
     }
 
     fn read(&self, range: RangeInclusive<u64>, max_bytes: usize) -> Result<Vec<Entry>> {
-        let ends = self.ends();
+        let (_reading, ends) = (read_lock(&self.reading), self.ends());
         ends.expect_kept(*range.start())?;
         let (mut next, last) = (*range.start(), ends.last.min(*range.end()));
         let (mut entries, mut bytes) = (Vec::new(), 0);
@@ -329,7 +334,7 @@ impl<S: KvStore> LogStore for MapLog<S> {
     }
 
     async fn summary(&self) -> Result<LogSummary> {
-        let ends = *self.ends();
+        let ends = self.ends();
         let mut summary = LogSummary::new(ends.purged);
         while summary.last.index < ends.last {
             let entries = self.read(summary.last.index + 1..=ends.last, SUMMARY_CHUNK_BYTES)?;
@@ -344,7 +349,7 @@ impl<S: KvStore> LogStore for MapLog<S> {
 
     async fn purge(&self, up_to: LogId) -> Result<()> {
         let mut writer = self.writer()?;
-        let ends = *self.ends();
+        let ends = self.ends();
         if up_to.index <= ends.purged.index {
             return Ok(());
         }
@@ -375,6 +380,10 @@ impl<S: KvStore> LogStore for MapLog<S> {
     async fn reset(&self) -> Result<()> {
         let mut writer = self.writer()?;
         self.move_ends(&mut writer, Ends::default())
+    }
+
+    fn store_metrics(&self) -> Vec<crate::StoreMetric> {
+        self.store.store_metrics()
     }
 
     fn store_limits(&self) -> StoreLimits {

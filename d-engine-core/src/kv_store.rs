@@ -1,10 +1,11 @@
 //! The ordered map that a storage backend offers to the built-in state machine.
 
 use std::ops::Bound;
+use std::path::Path;
 
 use bytes::Bytes;
 
-use crate::{Error, KeyRange, Result, Scrubber, StoreLimits};
+use crate::{Error, KeyRange, Result, Scrubber, StoreLimits, StoreMetric};
 
 /// The maximum length, in bytes, of the values that [`KvStore::copies_short_values`] applies to.
 pub const SHORT_VALUE_MAX: usize = 512;
@@ -152,7 +153,7 @@ pub trait KvStore: Send + Sync + 'static {
     }
 
     /// Runs `f` on the caller's thread, with a consistent view of the store between two writes. Returns `Ok(false)` without
-    /// calling `f` if the store does not support views.
+    /// calling `f` if the store does not support views. The state machine then provides them, at the cost of extra reads.
     fn with_view(&self, _f: &mut dyn FnMut(&dyn KvView) -> Result<(), Error>) -> Result<bool, Error> {
         Ok(false)
     }
@@ -194,6 +195,16 @@ pub trait KvStore: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Returns the store's support for cheap copies, which the node uses as snapshots if `snapshot.checkpoints` is set.
+    fn checkpoints(&self) -> Option<&dyn Checkpoints> {
+        None
+    }
+
+    /// Returns the store's own metrics. The node calls this every few seconds, on a thread that may block.
+    fn store_metrics(&self) -> Vec<StoreMetric> {
+        Vec::new()
+    }
+
     /// Reads the stored data to find damage; see [`Scrubber`]. The default scans every pair, unless the store is volatile. Override it
     /// if scans use a cache or do not verify checksums.
     fn scrub(&self, scrubber: &mut dyn Scrubber) -> Result<(), Error> {
@@ -211,6 +222,25 @@ pub trait KvStore: Send + Sync + 'static {
     fn is_volatile(&self) -> bool {
         false
     }
+}
+
+/// Point-in-time copies of a [`KvStore`] that share its files. Law: `a_checkpoint_keeps_its_contents`.
+pub trait Checkpoints {
+    /// Creates the directory `dir`, with a copy of the contents that is durable on return. Later writes must not affect the copy.
+    ///
+    /// The node flushes the store first, and writes nothing during this call, so it should be quick whatever the size of the data.
+    /// The copy consists of regular files, without subdirectories.
+    ///
+    /// # Errors
+    /// Return `Unsupported` if no cheap copy can be made in `dir`. The node then takes ordinary snapshots.
+    fn save(&self, dir: &Path) -> Result<(), Error>;
+
+    /// Runs `f` on the copy in `dir`, without changing its files. It may have been moved, and the store that saved it may be gone.
+    /// `f` may call any method of this store.
+    ///
+    /// # Errors
+    /// Damage must be reported as `Corrupt`.
+    fn read(&self, dir: &Path, f: &mut dyn FnMut(&dyn KvView) -> Result<(), Error>) -> Result<(), Error>;
 }
 
 /// A read-only view of a [`KvStore`] at one point in time.

@@ -20,6 +20,7 @@ mod scrub;
 mod state_machine;
 mod storage;
 mod store_limits;
+mod store_metric;
 
 /// The attribute required on implementations of the async traits.
 pub use async_trait::async_trait;
@@ -37,13 +38,14 @@ pub use d_engine_types::{
 pub use digest::{DigestView, StateDigest};
 pub use in_memory::{InMemory, InMemoryState};
 pub use kv_engine::{KvLog, KvStorageEngine};
-pub use kv_store::{Direction, KvStore, KvView, SHORT_VALUE_MAX, WriteBatch, WriteOp};
+pub use kv_store::{Checkpoints, Direction, KvStore, KvView, SHORT_VALUE_MAX, WriteBatch, WriteOp};
 pub use scrub::{Scrubber, scrub_pairs};
 pub use state_machine::{
     ApplyResult, KEY_VALUE_MACHINE, KeyValueCounts, SnapshotView, StateMachine, UNNAMED_MACHINE, WatchSink,
 };
 pub use storage::{LogStore, LogSummary, MetaStore, StorageEngine};
 pub use store_limits::StoreLimits;
+pub use store_metric::StoreMetric;
 
 /// Compiles the example of the README.
 #[cfg(doctest)]

@@ -27,7 +27,7 @@ pub const UNNAMED_MACHINE: &str = "custom";
 /// hash iteration order or the environment.
 ///
 /// Returning `Err` means that this replica's storage has failed, and stops the replica. The exceptions are [`Error::NoSpace`] and
-/// [`Error::Shortage`], which mean that nothing changed: the engine waits and retries the same call. When a *command* fails,
+/// [`Error::Shortage`] (see [`Error::unavailable`]): the engine waits and retries the same call. When a *command* fails,
 /// report that in its result, which must be the same on every replica; the other entries in the chunk are unaffected. Return
 /// `Unsupported` for a command whose version is newer than the code.
 ///
@@ -43,6 +43,7 @@ pub const UNNAMED_MACHINE: &str = "custom";
 ///   * timed commands: [`leadership`](Self::leadership), [`due`](Self::due);
 ///   * speed: [`never_waits`](Self::never_waits), [`begin_snapshot`](Self::begin_snapshot);
 ///   * finding damage: [`begin_digest`](Self::begin_digest), [`scrub`](Self::scrub);
+///   * monitoring: [`store_metrics`](Self::store_metrics);
 ///   * for the test suite: [`is_running`](Self::is_running), [`len`](Self::len), [`reset`](Self::reset).
 /// * **Specific to the built-in key-value store:** [`answer`](Self::answer), [`access_control`](Self::access_control),
 ///   [`key_value_counts`](Self::key_value_counts), [`limit_history`](Self::limit_history), [`release_space`](Self::release_space),
@@ -147,7 +148,7 @@ pub trait StateMachine: Send + Sync + 'static {
     ///
     /// | Method | Forward it yourself, for speed, if the wrapper |
     /// |---|---|
-    /// | [`never_waits`](Self::never_waits) | does not block in `apply` |
+    /// | [`never_waits`](Self::never_waits) | does not block in `apply` or in reads |
     /// | [`begin_snapshot`](Self::begin_snapshot) | adds nothing to snapshots |
     /// | [`reload_snapshot`](Self::reload_snapshot) | adds nothing to snapshots |
     /// | [`get_bytes`](Self::get_bytes) | does not override `get` |
@@ -195,8 +196,8 @@ pub trait StateMachine: Send + Sync + 'static {
         self.wrapped().map_or(Ok(()), StateMachine::flush)
     }
 
-    /// Evaluates a query at one point in time, and returns the response with the id of the last entry that it reflects. May block
-    /// for one disk read. A panic fails only this read, unless it poisons a lock that other methods need.
+    /// Evaluates a query at one point in time, and returns the response with the id of the last entry that it reflects. May block,
+    /// unless the state machine [never waits](Self::never_waits). A panic fails only this read, unless it poisons a lock that other methods need.
     fn read_at(&self, query: Bytes) -> Result<(Bytes, LogId), Error> {
         match self.wrapped() {
             Some(inner) => inner.read_at(query),
@@ -219,13 +220,13 @@ pub trait StateMachine: Send + Sync + 'static {
     }
 
     /// Checks that this state machine understands a command, before the command is proposed. A command that no replica can decode
-    /// would stop all of them if it reached the log. The check must not depend on the state. The node may skip this
+    /// would stop all of them if it reached the log. The check must not block or depend on the state. The node may skip this
     /// call for a wrapper around the built-in store, because it decodes key-value commands itself.
     fn check_command(&self, command: &[u8]) -> Result<(), Error> {
         self.wrapped().map_or(Ok(()), |inner| inner.check_command(command))
     }
 
-    /// Registers a watcher. Event buffering must be bounded and must never block apply.
+    /// Registers a watcher, without blocking. Event buffering must be bounded and must never block apply.
     fn watch(&self, request: Bytes, sink: Box<dyn WatchSink>) -> Result<(), Error> {
         match self.wrapped() {
             Some(inner) => inner.watch(request, sink),
@@ -256,9 +257,10 @@ pub trait StateMachine: Send + Sync + 'static {
         self.wrapped().map_or_else(Vec::new, |inner| inner.due(now))
     }
 
-    /// Return true to promise that [`apply`](StateMachine::apply) never waits for a device, and waits for other threads only
+    /// Return true to promise that [`apply`](StateMachine::apply) and reads never wait for a device, and wait for other threads only
     /// while those copy the data they read. Instead of waking the apply thread, the engine then applies small chunks on the
     /// thread that committed them (a caller's or a socket's), provided that applying has been measured to take microseconds.
+    /// Reads run on the caller's thread instead of a pool.
     fn never_waits(&self) -> bool {
         false
     }
@@ -279,6 +281,11 @@ pub trait StateMachine: Send + Sync + 'static {
     /// machine that stores only snapshots.
     fn scrub(&self, scrubber: &mut dyn crate::Scrubber) -> Result<(), Error> {
         self.wrapped().map_or(Ok(()), |inner| inner.scrub(scrubber))
+    }
+
+    /// Returns the metrics of the state machine's store. The node calls this every few seconds, on a thread that may block.
+    fn store_metrics(&self) -> Vec<crate::StoreMetric> {
+        self.wrapped().map_or_else(Vec::new, StateMachine::store_metrics)
     }
 
     /// Returns whether the state machine has been started and not stopped. Only the test suite calls this.
@@ -355,6 +362,13 @@ pub trait StateMachine: Send + Sync + 'static {
     #[doc(hidden)]
     fn is_key_value(&self) -> bool {
         self.wrapped().is_some_and(StateMachine::is_key_value) && self.machine_name() == Some(KEY_VALUE_MACHINE)
+    }
+
+    /// Like [`generate_snapshot_data`](Self::generate_snapshot_data), but the file only names a [checkpoint](crate::Checkpoints)
+    /// next to it. It is not forwarded, because a wrapper may add to snapshots.
+    #[doc(hidden)]
+    fn save_checkpoint(&self, _dir: &Path) -> Result<SnapshotChecksum, Error> {
+        Err(Error::unsupported("only the built-in state machine has checkpoints"))
     }
 
     /// Returns the cluster that the stored state belongs to, if the state records one.

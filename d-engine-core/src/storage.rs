@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::{Entry, EntryKind, Error, HardState, LogId, Membership, Scrubber, StoreLimits};
+use crate::{Entry, EntryKind, Error, HardState, LogId, Membership, Scrubber, StoreLimits, StoreMetric};
 
 /// A backend for the Raft log and the hard state.
 pub trait StorageEngine: Send + Sync + 'static {
@@ -114,6 +114,11 @@ pub trait LogStore: Send + Sync + 'static {
     /// 0 if the range has no stored entries. The node compares it with `snapshot.bytes`. With `None`, it counts the encoded entries.
     fn disk_bytes(&self, _range: RangeInclusive<u64>) -> Option<u64> {
         None
+    }
+
+    /// Returns the store's own metrics. The node calls this every few seconds, on a thread that may block.
+    fn store_metrics(&self) -> Vec<StoreMetric> {
+        Vec::new()
     }
 
     /// Returns the longest entry that the log can hold. The result must not change while the store is open.

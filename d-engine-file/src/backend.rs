@@ -25,6 +25,7 @@ impl Backend for Files {
             segment_bytes_min: default.segment_bytes_min.min(options.segment_bytes_max),
             segment_bytes_max: options.segment_bytes_max,
             tail_cache_bytes: options.tail_bytes,
+            compression: if options.compresses_log { crate::Compression::Lz4 } else { default.compression },
             ..default
         };
         FileStorageEngine::open_with(dir, &options)

@@ -17,7 +17,7 @@ use d_engine_core::{Direction, Error, KeyRange, KvStore, KvView, Result, WriteBa
 use crate::layout::{is_user_key, user_key};
 use crate::removal::Removal;
 use crate::scan::Present;
-use view::SweptView;
+pub(crate) use view::SweptView;
 
 /// How many keys the range deletions and lease revocations of one chunk remove directly. A sweep visits a quarter as many records.
 /// Every other write visits a 32nd, so that removals complete even if nobody calls `sweep`.
@@ -27,11 +27,9 @@ const PENDING_MAX: usize = 128;
 /// A step ends early once its records reach this many bytes.
 const STEP_BYTES: usize = 4 << 20;
 
-/// Wraps the state machine's store. Only one thread at a time may write or sweep.
+/// Wraps the state machine's store, which must have views. Only one thread at a time may write or sweep.
 pub(crate) struct SweptStore {
     inner: Arc<dyn KvStore>,
-    /// Without views, a removal and the records cannot be read at one point in time, so nothing is deferred.
-    has_views: bool,
     /// Odd while the store may hold removals. A read that sees the same even number before and after it has missed none.
     epoch: AtomicU64,
     pending: AtomicUsize,
@@ -41,9 +39,8 @@ pub(crate) struct SweptStore {
 impl SweptStore {
     pub(crate) fn open(inner: Arc<dyn KvStore>) -> Result<Self> {
         let pending = Removal::load(&Present(&*inner))?.len();
-        let has_views = inner.with_view(&mut |_| Ok(()))?;
         let epoch = AtomicU64::new((pending > 0).into());
-        Ok(Self { inner, has_views, epoch, pending: pending.into(), direct_keys_max: DIRECT_KEYS_MAX.into() })
+        Ok(Self { inner, epoch, pending: pending.into(), direct_keys_max: DIRECT_KEYS_MAX.into() })
     }
 
     pub(crate) fn set_direct_keys_max(&self, keys: usize) {
@@ -52,7 +49,7 @@ impl SweptStore {
 
     /// How many keys the next chunk should remove directly; `None` if it cannot defer deletions.
     pub(crate) fn direct_keys_max(&self) -> Option<usize> {
-        (self.has_views && self.pending.load(SeqCst) < PENDING_MAX).then(|| self.direct_keys_max.load(SeqCst))
+        (self.pending.load(SeqCst) < PENDING_MAX).then(|| self.direct_keys_max.load(SeqCst))
     }
 
     /// Atomically applies `batch` and then `removals`.
@@ -149,6 +146,8 @@ fn advance(removal: &mut Removal, stored: &dyn KvView, mut left: usize, batch: &
 
 #[deny(clippy::missing_trait_methods, reason = "a default method would hide the store's own")]
 impl KvStore for SweptStore {
+    d_engine_core::forward_kv_properties!(inner);
+
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         self.read(|| self.inner.get(key), |view| view.get(key))
     }
@@ -206,32 +205,12 @@ impl KvStore for SweptStore {
         self.inner.reclaim_space(live_bytes, is_cancelled)
     }
 
-    fn memory_bytes(&self) -> Option<u64> {
-        self.inner.memory_bytes()
-    }
-
     fn flush(&self) -> Result<()> {
         self.inner.flush()
     }
 
     fn scrub(&self, scrubber: &mut dyn d_engine_core::Scrubber) -> Result<()> {
         self.inner.scrub(scrubber)
-    }
-
-    fn store_limits(&self) -> d_engine_core::StoreLimits {
-        self.inner.store_limits()
-    }
-
-    fn never_waits(&self) -> bool {
-        self.inner.never_waits()
-    }
-
-    fn copies_short_values(&self) -> bool {
-        self.inner.copies_short_values()
-    }
-
-    fn is_volatile(&self) -> bool {
-        self.inner.is_volatile()
     }
 }
 

@@ -9,8 +9,9 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use d_engine_core::{DigestView, Direction, Error, KeyRange, KvStore, KvView, Result, StateDigest};
@@ -23,14 +24,15 @@ use crate::{past, sessions};
 const SCHEME: u32 = 1;
 /// What reading a record costs besides its bytes. Without it, a rate limit in bytes would let small records occupy a whole CPU.
 const RECORD_COST_BYTES: usize = 128;
-/// The largest state that is hashed while writes wait.
-const BLOCKING_BYTES_MAX: usize = 32 << 20;
 
-/// Opens a view of a store that supports views. A thread holds it, because a view lives on the stack of `with_view`.
-pub(crate) fn begin(store: Arc<dyn KvStore>) -> Result<Box<dyn DigestView>> {
+/// Opens a view. A thread holds it, because a view lives on the stack of `with_view`. It gives up once `blocks_writes` is set.
+pub(crate) fn begin(store: Arc<dyn KvStore>, blocks_writes: Arc<AtomicBool>) -> Result<Box<dyn DigestView>> {
     let (report, steps) = sync_channel(0);
     let hash_view = move || {
-        let mut pace = |bytes| report.send(bytes).map_err(|_| Error::backend("the check was cancelled"));
+        let mut pace = |bytes| match blocks_writes.load(Ordering::Relaxed) {
+            true => Err(Error::backend("the check was cancelled, because it would have delayed writes")),
+            false => report.send(bytes).map_err(|_| Error::backend("the check was cancelled")),
+        };
         let mut digest = None;
         store.with_view(&mut |view| {
             pace(0)?;
@@ -39,28 +41,11 @@ pub(crate) fn begin(store: Arc<dyn KvStore>) -> Result<Box<dyn DigestView>> {
         })?;
         digest.ok_or_else(|| Error::backend("the store no longer supports views"))
     };
-    let thread = thread::Builder::new()
-        .name("kv-digest".into())
-        .spawn(hash_view)
+    let thread = crate::threads::spawn("kv-digest", hash_view)
         .map_err(|source| Error::io("starting the digest thread", source))?;
     // Waits until the view is open. If the thread has failed instead, `digest` returns its error.
     let _ = steps.recv();
     Ok(Box::new(HeldView(Some((steps, thread)))))
-}
-
-/// Hashes a store that has no views. The caller holds off writes meanwhile.
-pub(crate) fn at_once(view: &dyn KvView) -> Result<StateDigest> {
-    let mut total = 0;
-    hash(view, &mut |bytes| {
-        total += bytes;
-        if total <= BLOCKING_BYTES_MAX {
-            return Ok(());
-        }
-        Err(Error::unsupported(format!(
-            "the backend has no point-in-time views, and hashing more than {} MiB would delay writes too long",
-            BLOCKING_BYTES_MAX >> 20
-        )))
-    })
 }
 
 /// The thread that hashes, and the size of each of its reads. It waits after a read until that size is received.

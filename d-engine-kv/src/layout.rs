@@ -462,6 +462,11 @@ impl StoreRange {
         self.start >= self.end
     }
 
+    /// What precedes `part` in this range, and what follows it.
+    pub(crate) fn around(self, part: &Self) -> [Self; 2] {
+        [Self::new(self.start, part.start.clone()), Self::new(part.end.clone(), self.end)]
+    }
+
     /// The combined length of both bounds.
     pub(crate) fn bounds_len(&self) -> usize {
         self.start.len() + self.end.len()

@@ -12,7 +12,10 @@ pub mod app;
 mod bookkeeping_cache;
 mod change;
 mod changed_keys;
+#[doc(hidden)]
+pub mod checkpoint;
 mod cluster_label;
+mod count;
 mod deferred;
 mod deferred_delete;
 mod digest;
@@ -39,6 +42,7 @@ mod record_buffer;
 mod records_size;
 mod removal;
 mod retention;
+mod retry;
 mod run;
 mod scan;
 mod seed;
@@ -47,6 +51,8 @@ mod snapshot;
 mod snapshot_search;
 mod sparing;
 mod tables;
+mod threads;
+mod undo;
 mod watch;
 
 pub use app::Handler;

@@ -19,6 +19,7 @@ use d_engine_core::{
 
 use crate::app::{self, Applied, Attached, Handler};
 use crate::bookkeeping_cache::BookkeepingCache;
+use crate::checkpoint;
 use crate::cluster_label;
 use crate::deferred_delete::SweptStore;
 use crate::digest;
@@ -32,9 +33,11 @@ use crate::query::{Paging, answer};
 use crate::record::Record;
 use crate::records_size::RecordsSize;
 use crate::retention::Retention;
+use crate::retry::RetryStore;
 use crate::scan::{Present, Scan};
 use crate::snapshot;
 use crate::tables::{Jump, Tables};
+use crate::undo::UndoStore;
 use crate::watch::{Watches, snapshot_history};
 
 /// The interval between progress messages, for watchers that request them.
@@ -57,10 +60,9 @@ const TICK_BUDGET: Duration = Duration::from_millis(8);
 /// count therefore become visible together, and become durable together.
 pub struct KvStateMachine {
     store: Arc<SweptStore>,
-    /// Whether several keys can be read at one point in time without holding `applying`.
-    has_views: bool,
-    /// Held exclusively while a chunk is applied or the state is replaced. If the store has no views, readers hold it
-    /// shared, so that several reads see the same state.
+    /// Set while a write waits for a view to close; see [`UndoStore`].
+    views_block_writes: Arc<AtomicBool>,
+    /// Held exclusively while a chunk is applied or the state is replaced.
     applying: Arc<RwLock<Live>>,
     /// A cached copy of the store's bookkeeping record. It is never ahead of the store.
     book: BookkeepingCache,
@@ -135,9 +137,10 @@ impl KvStateMachine {
     /// The same as for [`new`](KvStateMachine::new).
     pub fn from_arc(store: Arc<dyn KvStore>) -> Result<Self> {
         let book = Bookkeeping::open(&Present(&*store))?;
+        let views_block_writes = Arc::default();
+        let store = UndoStore::wrap(RetryStore::wrap(store), Arc::clone(&views_block_writes))?;
         let store = Arc::new(SweptStore::open(OverflowStore::wrap(store)?)?);
         let tables = Tables::load(&Present(&*store))?;
-        let has_views = store.with_view(&mut |_| Ok(()))?;
         let (saved_history, saved) = load_history(&Present(&*store))?;
         let access = Arc::new(AccessControl::default());
         tables.access.show(&access);
@@ -153,7 +156,7 @@ impl KvStateMachine {
             handler: None,
             app: Attached::new(store.clone(), Arc::<RwLock<Live>>::downgrade(&applying)),
             awaits_jump: AtomicBool::new(awaits_jump),
-            has_views,
+            views_block_writes,
             applying,
             history_bytes: AtomicU64::new(0),
             history_bytes_max: AtomicU64::new(u64::MAX),
@@ -318,7 +321,7 @@ impl KvStateMachine {
 
     /// Removes some compacted history, or measures some, and returns whether any work remains.
     fn maintain_history(&self, has_time: &dyn Fn() -> bool) -> Result<bool> {
-        // Checked first, because the exclusive lock waits for the readers of a store without views.
+        // Checked first, because the exclusive lock waits for the queries that are starting.
         if !read_lock(&self.applying).retention.has_work(&self.paging.holds) {
             return Ok(false);
         }
@@ -356,18 +359,22 @@ impl KvStateMachine {
     fn install(&self, metadata: &SnapshotMetadata, path: &Path, is_durable: bool) -> Result<(), Error> {
         // A store may free its old contents first, so only an empty one is given a snapshot that has not been verified yet.
         let is_one_pass = !is_durable && self.book.now() == Bookkeeping::default();
-        let verified = (!is_one_pass).then(|| snapshot::Verified::open(metadata, path)).transpose()?;
+        let checkpoint = path.parent().filter(|dir| path.ends_with(snapshot::SNAPSHOT_FILE) && checkpoint::is_in(dir));
+        let verified =
+            (!is_one_pass && checkpoint.is_none()).then(|| snapshot::Verified::open(metadata, path)).transpose()?;
         let mut live = write_lock(&self.applying);
         live.stale = true;
         self.app.interrupt_queries();
         self.paging.holds.interrupt();
         // Publish the snapshot's access settings before its keys become readable.
-        let install = || match verified {
-            Some(verified) => {
-                verified.access.show(&self.access);
+        let show = |access: &crate::access::Access| access.show(&self.access);
+        let install = || match (verified, checkpoint) {
+            (Some(verified), _) => {
+                show(&verified.access);
                 verified.install(&*self.store, live.cluster, is_durable)
             }
-            None => snapshot::load(metadata, path, &*self.store, live.cluster, |access| access.show(&self.access)),
+            (None, Some(dir)) => checkpoint::install(metadata, dir, &*self.store, live.cluster, show),
+            (None, None) => snapshot::load(metadata, path, &*self.store, live.cluster, show),
         };
         let book = self.book.change(install).inspect_err(|_| self.show_stored_access())?;
         self.replaced(&mut live, book)?;
@@ -422,15 +429,6 @@ impl KvStateMachine {
         }
     }
 
-    /// Runs `f` on a consistent state: a view of the store, or the store itself with writers locked out.
-    fn at_one_point(&self, f: &mut dyn FnMut(&dyn KvView) -> Result<()>) -> Result<()> {
-        if self.store.with_view(f)? {
-            return Ok(());
-        }
-        let _no_writer = read_lock(&self.applying);
-        f(&Present(&*self.store))
-    }
-
     /// Evaluates a query, and returns the result with the last applied entry that it reflects.
     fn answer_now(&self, query: &KvQuery) -> Result<(KvAnswer, LogId)> {
         if let KvQuery::Get { key } = query {
@@ -448,7 +446,7 @@ impl KvStateMachine {
             _ => None,
         };
         let mut found = None;
-        self.at_one_point(&mut |view| {
+        self.store.with_view(&mut |view| {
             let book = Bookkeeping::load(view)?;
             let answer = match query {
                 KvQuery::App { app, query } => app::answer(view, book.revision, handler, app, Some(query)),
@@ -470,8 +468,6 @@ impl KvStateMachine {
     /// The fast path for the most common query. It avoids a view, because an in-memory store copies on write while one is open.
     fn get_record(&self, key: &Bytes) -> Result<(KvAnswer, LogId)> {
         check_key(key).map_err(|reject| Error::invalid(reject.to_string()))?;
-        let no_writer = || read_lock(&self.applying);
-        let _no_writer = (!self.has_views).then(no_writer);
         if let Some((record, book)) = self.book.read_with(|| with_store_key(key, |key| self.store.get(key)))? {
             return answer_get(key, record, &book);
         }
@@ -604,7 +600,7 @@ impl StateMachine for KvStateMachine {
 
     async fn generate_snapshot_data(&self, dir: PathBuf, last_included: LogId) -> Result<SnapshotChecksum, Error> {
         let mut written = None;
-        self.at_one_point(&mut |view| {
+        self.store.with_view(&mut |view| {
             let book = Bookkeeping::load(view)?;
             if book.last_applied != last_included {
                 return Err(Error::invalid(format!(
@@ -634,11 +630,16 @@ impl StateMachine for KvStateMachine {
     }
 
     fn begin_digest(&self) -> Result<Option<Box<dyn DigestView>>, Error> {
-        if self.has_views {
-            return digest::begin(self.store.clone()).map(Some);
-        }
+        digest::begin(self.store.clone(), Arc::clone(&self.views_block_writes)).map(Some)
+    }
+
+    fn save_checkpoint(&self, dir: &Path) -> Result<SnapshotChecksum, Error> {
         let _no_writer = read_lock(&self.applying);
-        Ok(Some(Box::new(digest::at_once(&Present(&*self.store))?)))
+        checkpoint::save(&*self.store, dir)
+    }
+
+    fn store_metrics(&self) -> Vec<d_engine_core::StoreMetric> {
+        self.store.store_metrics()
     }
 
     fn flush(&self) -> Result<(), Error> {
@@ -734,7 +735,7 @@ impl StateMachine for KvStateMachine {
             Error::Corrupt { place, .. } => Error::invalid(format!("malformed watch request: {place}")),
             other => other,
         })?;
-        self.watches.watch(watch, sink)
+        self.watches.watch(watch, sink, self.store.never_waits())
     }
 
     fn end_watches(&self) {

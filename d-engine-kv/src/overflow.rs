@@ -18,11 +18,9 @@ use bytes::Bytes;
 use d_engine_core::sync::{read_lock, write_lock};
 use d_engine_core::{Direction, KeyRange, KvStore, KvView, Result, Scrubber, StoreLimits, WriteBatch, WriteOp};
 
-use crate::scan::Present;
+use crate::scan::{Pairs, Present};
 use area::Edits;
-use view::MergedView;
-
-type Pairs<'a> = dyn Iterator<Item = Result<(Bytes, Bytes)>> + 'a;
+pub(crate) use view::MergedView;
 
 /// Holds each pair either under its own key or in the area, never in both. Only one thread at a time may write.
 pub(crate) struct OverflowStore {
@@ -103,6 +101,8 @@ impl OverflowStore {
 
 #[deny(clippy::missing_trait_methods, reason = "a default method would hide the store's own")]
 impl KvStore for OverflowStore {
+    d_engine_core::forward_kv_properties!(inner);
+
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         self.read(|| self.inner.get(key), |view| view.get(key))
     }
@@ -185,31 +185,11 @@ impl KvStore for OverflowStore {
         self.inner.reclaim_space(live_bytes, is_cancelled)
     }
 
-    fn memory_bytes(&self) -> Option<u64> {
-        self.inner.memory_bytes()
-    }
-
     fn flush(&self) -> Result<()> {
         self.inner.flush()
     }
 
     fn scrub(&self, scrubber: &mut dyn Scrubber) -> Result<()> {
         self.inner.scrub(scrubber)
-    }
-
-    fn store_limits(&self) -> StoreLimits {
-        self.limits
-    }
-
-    fn never_waits(&self) -> bool {
-        self.inner.never_waits()
-    }
-
-    fn copies_short_values(&self) -> bool {
-        self.inner.copies_short_values()
-    }
-
-    fn is_volatile(&self) -> bool {
-        self.inner.is_volatile()
     }
 }

@@ -132,15 +132,10 @@ impl Past<'_> {
 
     /// The number of keys in the range. The cost follows the changes since the revision or the size of the range, whichever is less.
     fn count(self, range: &StoreRange) -> Result<u64> {
-        if let Some(mut count) = self.count_now(range)
-            && let Some(changed) =
-                ChangedKeys::new(self.revision, range.clone()).update(self.view, self.current, (count / 4) as usize)?
+        if let Some(count) = self.count_now(range)
+            && let Some(growth) = self.growth(range, count / 4)?
         {
-            for (key, revision) in changed.iter(range, self.current) {
-                count += u64::from(!self.replaced_at(&key, revision)?.is_empty());
-                count -= u64::from(with_store_key(&key, |key| self.view.get(key))?.is_some());
-            }
-            return Ok(count);
+            return Ok(count.saturating_add_signed(-growth));
         }
         let mut count = 0;
         self.each(range, Direction::Forward, usize::MAX, &mut |_, _| {
@@ -148,6 +143,19 @@ impl Past<'_> {
             true
         })?;
         Ok(count)
+    }
+
+    /// By how many keys the range has grown since the revision, unless the store has had more than `budget` changes.
+    pub(crate) fn growth(self, range: &StoreRange, budget: u64) -> Result<Option<i64>> {
+        let changed =
+            ChangedKeys::new(self.revision, range.clone()).update(self.view, self.current, budget as usize)?;
+        let Some(changed) = changed else { return Ok(None) };
+        let mut growth = 0;
+        for (key, revision) in changed.iter(range, self.current) {
+            growth += i64::from(with_store_key(&key, |key| self.view.get(key))?.is_some());
+            growth -= i64::from(!self.replaced_at(&key, revision)?.is_empty());
+        }
+        Ok(Some(growth))
     }
 
     fn count_now(self, range: &StoreRange) -> Option<u64> {
@@ -231,6 +239,13 @@ impl Counts {
     pub(crate) fn known(&self, revision: u64, range: &StoreRange) -> Option<u64> {
         let counts = lock(&self.0);
         counts.iter().rfind(|counted| counted.revision == revision && counted.range == *range).map(|found| found.count)
+    }
+
+    /// The newest remembered revision, up to `last`, and the count of exactly this range there.
+    pub(crate) fn latest(&self, last: u64, range: &StoreRange) -> Option<(u64, u64)> {
+        let counts = lock(&self.0);
+        let same = counts.iter().filter(|counted| counted.revision <= last && counted.range == *range);
+        same.map(|counted| (counted.revision, counted.count)).max()
     }
 
     pub(crate) fn remember(&self, revision: u64, range: StoreRange, count: u64) {

@@ -87,20 +87,21 @@ pub(crate) fn answer(view: &dyn KvView, book: &Bookkeeping, query: &KvQuery, pag
 fn read_range(view: &dyn KvView, book: &Bookkeeping, range: &KvRange, paging: &Paging) -> Result<KvAnswer> {
     let revision = if range.revision == 0 { book.revision } else { range.revision };
     let (mut page, keys, direction) = (Page::new(range), StoreRange::of(range), direction(range));
+    let past = Past { view, revision, current: book.revision, waiting: &paging.waiting };
     if revision == book.revision {
-        let known = page.counts().then(|| view.count_keys(keys.behind(None, direction))).flatten();
-        let wanted = match known {
-            None if page.counts() => usize::MAX,
-            Some(_) if page.count_only => 0,
-            _ => page.limit.saturating_add(1),
-        };
+        let wanted = if page.count_only { 0 } else { page.limit.saturating_add(1) };
         let mut scan = Scan::new(view, keys.clone(), direction, wanted);
         while let Some((key, record)) = scan.next()? {
-            if !page.take(key, record) {
+            if !page.take(key, record) || page.more {
                 break;
             }
         }
-        page.count = known.unwrap_or(page.count);
+        if (page.count_only || page.with_count && page.more) && !keys.is_empty() {
+            page.count = match view.count_keys(keys.behind(None, direction)) {
+                Some(count) => count,
+                None => crate::count::current(past, book, &keys, &paging.counts)?,
+            };
+        }
     } else {
         match past::check(revision, book, &Settings::load(view)?) {
             Ok(()) => {}
@@ -108,7 +109,6 @@ fn read_range(view: &dyn KvView, book: &Bookkeeping, range: &KvRange, paging: &P
             Err(KvReject::Compacted { .. }) if range.after.is_some() && paging.holds.is_held(revision) => {}
             Err(reject) => return Ok(KvAnswer::Rejected(reject)),
         }
-        let past = Past { view, revision, current: book.revision, waiting: &paging.waiting };
         if let Some(key) = range.span.single_key().filter(|_| range.after.is_none() && !page.count_only) {
             if let Some(record) = past::record_at(view, key, revision)? {
                 page.take(key.clone(), record);

@@ -6,6 +6,9 @@ use d_engine_core::{Direction, Error, KeyRange, KvStore, KvView, Result};
 use crate::layout::{StoreRange, user_key};
 use crate::record::Record;
 
+/// The contents that replace those of a store.
+pub(crate) type Pairs<'a> = dyn Iterator<Item = Result<(Bytes, Bytes)>> + 'a;
+
 /// Walks a range in steps that are bounded in number and, by what the last step has shown, in bytes: a step of large
 /// values would otherwise fill the memory.
 pub(crate) struct Scan<'a> {

@@ -11,7 +11,7 @@ use std::io::{BufWriter, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use d_engine_core::directory::{create_file, sync_dir};
@@ -312,9 +312,7 @@ pub(crate) fn begin(
         })?;
         Ok(written)
     };
-    let thread = thread::Builder::new()
-        .name("kv-snapshot".into())
-        .spawn(hold_view)
+    let thread = crate::threads::spawn("kv-snapshot", hold_view)
         .map_err(|source| Error::io("starting the snapshot thread", source))?;
     match has_opened.recv() {
         Ok(last_applied) => Ok(Some(Box::new(HeldView { last_applied, order: Some(order), thread: Some(thread) }))),

@@ -58,6 +58,8 @@ struct State {
     history: History,
     /// New watchers that the thread has not registered yet.
     arrived: Vec<Arrival>,
+    /// New watchers whose position depends on the store.
+    unplaced: Vec<(KvWatch, Box<dyn WatchSink>)>,
     /// The thread must run another pass: a sink has room, or a watcher has requested a progress message.
     woken: bool,
     /// Whether the periodic progress messages are due.
@@ -88,6 +90,7 @@ impl Watches {
         let state = State {
             history: saved.unwrap_or_else(|| History::new(book.revision, HISTORY_BYTES)),
             arrived: Vec::new(),
+            unplaced: Vec::new(),
             woken: false,
             progress: false,
             progress_requests: BTreeMap::new(),
@@ -182,43 +185,15 @@ impl Watches {
         self.shared.lock().history.has_moved_on()
     }
 
-    /// Registers a watcher. If it requests changes that are no longer retained, it is cancelled immediately.
+    /// Registers a watcher without blocking. If it requests changes that are no longer retained, it is cancelled.
     ///
     /// # Errors
     /// Returns `Invalid` if the requested keys are invalid, and `Io` if the thread cannot be started.
-    pub(crate) fn watch(&self, watch: KvWatch, sink: Box<dyn WatchSink>) -> Result<()> {
+    pub(crate) fn watch(&self, watch: KvWatch, sink: Box<dyn WatchSink>, never_waits: bool) -> Result<()> {
         watch.check().map_err(|reject| Error::invalid(reject.to_string()))?;
         self.start()?;
-        let unchanged_until = self.shared.unchanged_until(&watch.span, watch.from_revision);
-        let stored_from = if watch.from_revision == 0 { None } else { self.shared.stored_from() };
-        let refused = self.shared.change(|state| {
-            let history = &mut state.history;
-            if state.stop {
-                return Some((sink, WatchEnd::Stopped));
-            }
-            let place = match (watch.from_revision, unchanged_until) {
-                (0, _) => Ok(history.end()),
-                (_, Some(number)) if number >= history.first() => Ok(number),
-                (from, _) => history.place(&watch.span, from, watch.prev),
-            };
-            let number = match (place, stored_from) {
-                (Ok(number), _) => Some(number),
-                (Err(_), Some(first)) if first <= watch.from_revision => None,
-                (Err(first), stored) => {
-                    let first_revision = stored.map_or(first, |stored| stored.min(first));
-                    return Some((sink, WatchEnd::Compacted { first_revision }));
-                }
-            };
-            if let Some(number) = number {
-                history.want_also(number, watch.prev);
-            }
-            let revision = history.revision();
-            state.arrived.push(Arrival { watch, sink, number, revision });
-            None
-        });
-        if let Some((sink, end)) = refused {
-            sink.end(WatchMessage::Ended(end).encode());
-        }
+        let may_read = never_waits && watch.from_revision != 0;
+        self.shared.place(watch, sink, may_read);
         Ok(())
     }
 
@@ -231,7 +206,7 @@ impl Watches {
                 (state.stop, state.end_all) = (false, false);
             }
             let shared = Arc::clone(&self.shared);
-            let started = std::thread::Builder::new().name("kv-watch".into()).spawn(move || thread::run(&shared));
+            let started = crate::threads::spawn("kv-watch", move || thread::run(&shared));
             *thread = Some(started.map_err(|source| Error::io("starting the watch thread", source))?);
         }
         Ok(())
@@ -259,33 +234,73 @@ impl Drop for Watches {
 }
 
 impl Shared {
+    /// Finds the position of a new watcher. If that requires the store, and this thread may not read it, the watch thread does.
+    fn place(&self, watch: KvWatch, sink: Box<dyn WatchSink>, may_read: bool) {
+        let consult = || Ok::<_, Error>((self.unchanged_until(&watch.span, watch.from_revision)?, self.stored_from()?));
+        let Ok((unchanged_until, stored_from)) = (if may_read { consult() } else { Ok((None, None)) }) else {
+            // The changes may still exist, so the watcher must retry, here or on another node.
+            return sink.end(WatchMessage::Ended(WatchEnd::Stopped).encode());
+        };
+        let refused = self.change(|state| {
+            let history = &mut state.history;
+            if state.stop {
+                return Some((sink, WatchEnd::Stopped));
+            }
+            let place = match (watch.from_revision, unchanged_until) {
+                (0, _) => Ok(history.end()),
+                (_, Some(number)) if number >= history.first() => Ok(number),
+                (from, _) => history.place(&watch.span, from, watch.prev),
+            };
+            let number = match (place, stored_from) {
+                (Ok(number), _) => Some(number),
+                (Err(_), _) if !may_read => {
+                    state.unplaced.push((watch, sink));
+                    state.woken = true;
+                    return None;
+                }
+                (Err(_), Some(first)) if first <= watch.from_revision => None,
+                (Err(first), stored) => {
+                    let first_revision = stored.map_or(first, |stored| stored.min(first));
+                    return Some((sink, WatchEnd::Compacted { first_revision }));
+                }
+            };
+            if let Some(number) = number {
+                history.want_also(number, watch.prev);
+            }
+            let revision = history.revision();
+            state.arrived.push(Arrival { watch, sink, number, revision });
+            None
+        });
+        if let Some((sink, end)) = refused {
+            sink.end(WatchMessage::Ended(end).encode());
+        }
+    }
+
     /// Consults the store when the history does not reach back to revision `from`, and returns a position up to which
     /// the span is known to be unchanged. This works only for a single key that exists, whose record has its
     /// modification revision.
-    fn unchanged_until(&self, span: &KeySpan, from: u64) -> Option<u64> {
-        let key = span.single_key()?;
+    fn unchanged_until(&self, span: &KeySpan, from: u64) -> Result<Option<u64>> {
+        let Some((key, store)) = span.single_key().zip(self.store.upgrade()) else { return Ok(None) };
         let end = {
             let history = &self.lock().history;
             if from == 0 || history.has_all(span, from) {
-                return None;
+                return Ok(None);
             }
             history.end()
         };
-        // Read the store after the history, so that it includes every change up to `end`. A store error proves nothing.
-        let store = self.store.upgrade()?;
         // The watcher started before this cluster was restored, and may have seen changes that the restore undid.
-        if from <= Settings::load(&Present(&*store)).ok()?.jumped_to() {
-            return None;
+        if from <= Settings::load(&Present(&*store))?.jumped_to() {
+            return Ok(None);
         }
-        let record = with_store_key(key, |key| store.get(key)).ok()??;
-        (Record::decode(record).ok()?.mod_revision < from).then_some(end)
+        // The store is read after the history, so that it includes every change up to `end`.
+        let record = with_store_key(key, |key| store.get(key))?.map(Record::decode).transpose()?;
+        Ok(record.is_some_and(|record| record.mod_revision < from).then_some(end))
     }
 
     /// The first revision whose changes the store retains, or `None` if it retains no history.
-    fn stored_from(&self) -> Option<u64> {
-        let store = self.store.upgrade()?;
-        let kept = Settings::load(&Present(&*store)).ok()?.history?;
-        Some(kept.compacted + 1)
+    fn stored_from(&self) -> Result<Option<u64>> {
+        let Some(store) = self.store.upgrade() else { return Ok(None) };
+        Ok(Settings::load(&Present(&*store))?.history.map(|kept| kept.compacted + 1))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

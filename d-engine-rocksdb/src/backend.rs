@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use d_engine_core::{Backend, BackendOptions, Error, Result};
+use d_engine_core::{Backend, BackendOption, BackendOptions, Error, Result};
 use d_engine_file::{FileStorageEngine, Files};
 
-use crate::{RocksKvOptions, RocksKvStore};
+use crate::RocksKvStore;
 
 /// The [`Backend`] named `rocksdb`. It stores the data in RocksDB and the log in files.
 ///
@@ -17,6 +17,7 @@ pub struct RocksDb;
 impl Backend for RocksDb {
     const NAME: &'static str = "rocksdb";
     const ABOUT: &'static str = "RocksDB, for data sets larger than memory; the log is stored in files";
+    const OPTIONS: &'static [BackendOption] = crate::tuning::OPTIONS;
 
     type Log = FileStorageEngine;
     type Data = RocksKvStore;
@@ -35,6 +36,6 @@ impl Backend for RocksDb {
 
     fn open_data(dir: &Path, options: &BackendOptions) -> Result<RocksKvStore> {
         let cache_bytes = usize::try_from(options.cache_bytes).unwrap_or(usize::MAX);
-        RocksKvStore::open_with(dir, &RocksKvOptions { cache_bytes })
+        RocksKvStore::open_tuned(dir, cache_bytes, options)
     }
 }

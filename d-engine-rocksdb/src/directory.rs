@@ -10,6 +10,8 @@ use d_engine_core::directory::{
 use d_engine_core::{Error, Result};
 
 const VERSION: u32 = 1;
+/// The format of data whose snapshots may be checkpoints. Earlier versions would take those for damaged snapshots.
+const WITH_CHECKPOINTS: &str = "d-engine-rocksdb data 2\n";
 
 /// Space that a write leaves free, in bytes: RocksDB itself decides when to write its memory to files, and a purge writes a
 /// little before it frees space.
@@ -61,7 +63,7 @@ impl Directory {
 
     fn lock(open: OpenDirectory, path: &Path, content: Content) -> Result<Self> {
         let lock = FileLock::of_directory(path)?;
-        let is_new = !has_format(path, &content.format())?;
+        let is_new = !(content == Content::Data && has_checkpoints(path) || has_format(path, &content.format())?);
         if !is_new {
             // Best effort, because another user may own the directory.
             let _ = make_private(path);
@@ -98,6 +100,14 @@ impl Directory {
         sync_dir(parent_of(self.open.path()))
     }
 
+    /// Makes earlier versions refuse the directory.
+    pub(crate) fn label_for_checkpoints(&self) -> Result<()> {
+        if has_checkpoints(&self.path) {
+            return Ok(());
+        }
+        replace_file(&self.path, FORMAT, WITH_CHECKPOINTS.as_bytes()).and_then(|()| self.sync())
+    }
+
     /// `NoSpace` if a write of `bytes` would leave less than RocksDB itself may need. Nothing is written then; if the disk
     /// refused RocksDB in the middle of a write, it would take no more until it is opened again.
     pub(crate) fn check_space(&self, doing: &str, bytes: usize) -> Result<()> {
@@ -112,7 +122,7 @@ impl Directory {
     }
 
     pub(crate) fn check_free(&self, doing: &str, bytes: u64) -> Result<()> {
-        let found = rustix::fs::statvfs(&self.path).map_err(|error| {
+        let found = rustix::fs::fstatvfs(&self.held).map_err(|error| {
             Error::io(format!("checking the free space in {}", self.open.path().display()), error.into())
         })?;
         // Some file systems report no sizes at all.
@@ -121,6 +131,10 @@ impl Directory {
         }
         Err(Error::NoSpace { doing: format!("{doing} in {}", self.open.path().display()) })
     }
+}
+
+fn has_checkpoints(dir: &Path) -> bool {
+    matches!(has_format(dir, WITH_CHECKPOINTS), Ok(true))
 }
 
 /// Gives a file of the directory new content, in one step for a crash. Durable once the directory is synced. After an error

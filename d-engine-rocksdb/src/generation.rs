@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use d_engine_core::{Error, Result};
-use rocksdb::{Cache, DB, IngestExternalFileOptions, SstFileWriter};
+use rocksdb::{DB, IngestExternalFileOptions, Options, SstFileWriter};
 
 use crate::directory::{Directory, sync_dir};
 use crate::error::name_error;
+use crate::log_file;
 use crate::manifest::{self, Manifest};
-use crate::{log_file, options};
 
 const NAME: &str = "generation-";
 /// Where the files of a new generation are written before RocksDB takes them in.
@@ -86,14 +86,16 @@ fn others(dir: &Path, number: u64) -> Result<Vec<PathBuf>> {
 
 impl Generation {
     /// Opens a generation. What it shows then is durable: nothing else is in its files.
-    pub(crate) fn open(dir: &Path, number: u64, may_make: bool, cache: &Cache) -> Result<Self> {
+    pub(crate) fn open(dir: &Path, number: u64, may_make: bool, options: &Options) -> Result<Self> {
         let path = path(dir, number);
         if let Some(manifest) = Manifest::check(&path)? {
             manifest.cut()?;
         }
         log_file::remove_empty(&path)?;
         let doing = || format!("opening {}", path.display());
-        let db = DB::open(&options::data(may_make, cache), &path).map_err(|error| {
+        let mut options = options.clone();
+        options.create_if_missing(may_make);
+        let db = DB::open(&options, &path).map_err(|error| {
             let says = error.as_ref();
             if says.contains("does not exist") {
                 return Error::corrupt(format!("{}: {says}", doing()));
@@ -109,10 +111,10 @@ impl Generation {
         directory: &Directory,
         number: u64,
         sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>,
-        cache: &Cache,
+        options: &Options,
     ) -> Result<Self> {
         let path = path(directory.path(), number);
-        let built = remove(&path).and_then(|()| fill(directory, number, sorted, cache));
+        let built = remove(&path).and_then(|()| fill(directory, number, sorted, options));
         if built.is_err() {
             // Best effort: open removes it too.
             let _ = remove(&path);
@@ -158,15 +160,15 @@ fn fill(
     directory: &Directory,
     number: u64,
     sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>,
-    cache: &Cache,
+    options: &Options,
 ) -> Result<Generation> {
     directory.check_files("writing the replacement data")?;
     let dir = directory.path();
     let path = path(dir, number);
     let place = path.join(SORTED);
     fs::create_dir_all(&place).map_err(|error| Error::io(format!("creating {}", place.display()), error))?;
-    let files = write_files(directory, &place, sorted, cache)?;
-    let generation = Generation::open(dir, number, true, cache)?;
+    let files = write_files(directory, &place, sorted, options)?;
+    let generation = Generation::open(dir, number, true, options)?;
     if !files.is_empty() {
         let mut taking = IngestExternalFileOptions::default();
         taking.set_move_files(true);
@@ -187,16 +189,15 @@ fn write_files(
     directory: &Directory,
     place: &Path,
     sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>,
-    cache: &Cache,
+    options: &Options,
 ) -> Result<Vec<PathBuf>> {
-    let options = options::data(true, cache);
     let mut pairs = sorted.peekable();
     let mut files = Vec::new();
     let mut last: Option<Bytes> = None;
     while pairs.peek().is_some() {
         let path = place.join(format!("{:08}.sst", files.len()));
         let doing = |error| name_error(&format!("writing the replacement data to {}", path.display()), &error);
-        let mut writer = SstFileWriter::create(&options);
+        let mut writer = SstFileWriter::create(options);
         writer.open(&path).map_err(doing)?;
         let mut checked = 0;
         while writer.file_size() < SORTED_FILE

@@ -3,6 +3,8 @@
 //! There is no write-ahead log, because the Raft log has that role. RocksDB flushes its memtables in batch order, so a
 //! crash leaves the state after a prefix of the batches, and the node replays the rest from the Raft log.
 
+mod checkpoints;
+
 use std::fs;
 use std::io;
 use std::ops::Bound;
@@ -11,8 +13,11 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use bytes::Bytes;
 use d_engine_core::sync::{lock, read_lock, write_lock};
-use d_engine_core::{Direction, Error, KeyRange, KvStore, KvView, Result, Scrubber, WriteBatch, WriteOp, checksum};
-use rocksdb::{Cache, DB, DBRawIterator, FlushOptions, ReadOptions, Snapshot, WriteOptions};
+use d_engine_core::{
+    BackendOptions, Checkpoints, Direction, Error, KeyRange, KvStore, KvView, Result, Scrubber, StoreMetric,
+    WriteBatch, WriteOp, checksum,
+};
+use rocksdb::{DB, DBRawIterator, FlushOptions, Options, ReadOptions, Snapshot, WriteOptions};
 
 use crate::directory::{Content, Directory, replace_file, sync_dir};
 use crate::error::{Failures, unchanged};
@@ -35,7 +40,9 @@ const FLUSH_MARGIN: u64 = 4 << 20;
 pub struct RocksKvStore {
     // Before the directory: it must be closed while the directory is locked.
     current: RwLock<Arc<Generation>>,
-    cache: Cached,
+    options: DataOptions,
+    /// By how much a memtable exceeds the default size, for which the directory reserves space.
+    extra_reserve: usize,
     writer: Mutex<()>,
     /// Held during a flush, so that every caller that waits for it gets its error.
     flushing: Mutex<()>,
@@ -43,11 +50,11 @@ pub struct RocksKvStore {
     directory: Directory,
 }
 
-struct Cached(Cache);
+struct DataOptions(Options);
 
-impl std::fmt::Debug for Cached {
+impl std::fmt::Debug for DataOptions {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Cached").field(&self.0.get_usage()).finish()
+        f.debug_struct("DataOptions").finish_non_exhaustive()
     }
 }
 
@@ -66,18 +73,24 @@ impl RocksKvStore {
     /// # Errors
     /// As [`RocksKvStore::open`].
     pub fn open_with(dir: impl AsRef<Path>, options: &RocksKvOptions) -> Result<Self> {
-        Directory::open(dir.as_ref(), Content::Data, |directory| Self::open_in(directory, options))
+        Self::open_tuned(dir.as_ref(), options.cache_bytes, &BackendOptions::default())
     }
 
-    fn open_in(directory: Directory, options: &RocksKvOptions) -> Result<Self> {
+    pub(crate) fn open_tuned(dir: &Path, cache_bytes: usize, given: &BackendOptions) -> Result<Self> {
+        let options = options::data(cache_bytes, given)?;
+        let write_buffer = given.parse::<usize>(crate::tuning::WRITE_BUFFER_SIZE)?.unwrap_or(0);
+        let extra_reserve = write_buffer.saturating_sub(options::WRITE_BUFFER);
+        Directory::open(dir, Content::Data, |directory| Self::open_in(directory, options, extra_reserve))
+    }
+
+    fn open_in(directory: Directory, options: Options, extra_reserve: usize) -> Result<Self> {
         let dir = directory.path();
-        let cache = options::data_cache(options);
         let is_new = directory.is_new();
         let number = if is_new { first_generation(dir)? } else { read_pointer(dir)? };
         if !is_new {
             generation::remove_others(dir, number)?;
         }
-        let generation = Generation::open(dir, number, is_new, &cache)?;
+        let generation = Generation::open(dir, number, is_new, &options)?;
         if is_new {
             if !generation.is_empty() {
                 return Err(unlabelled(dir));
@@ -87,7 +100,8 @@ impl RocksKvStore {
         directory.label(Content::Data)?;
         Ok(Self {
             current: RwLock::new(Arc::new(generation)),
-            cache: Cached(cache),
+            options: DataOptions(options),
+            extra_reserve,
             writer: Mutex::new(()),
             flushing: Mutex::new(()),
             failures: Failures::of(directory.opened()),
@@ -125,6 +139,24 @@ impl KvStore for RocksKvStore {
         self.look(|view| view.scan(range, limit, direction))
     }
 
+    fn scan_within(
+        &self,
+        range: KeyRange<'_>,
+        limit: usize,
+        bytes: usize,
+        direction: Direction,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
+        self.look(|view| view.scan_within(range, limit, bytes, direction))
+    }
+
+    fn checkpoints(&self) -> Option<&dyn Checkpoints> {
+        Some(self)
+    }
+
+    fn store_metrics(&self) -> Vec<StoreMetric> {
+        crate::metrics::collect(self.current().db(), &self.options.0)
+    }
+
     fn write(&self, batch: WriteBatch) -> Result<(), Error> {
         let doing = "writing";
         let _writer = self.lock_writer()?;
@@ -135,7 +167,7 @@ impl KvStore for RocksKvStore {
                 WriteOp::Delete(key) => steps.delete(key),
             }
         }
-        self.directory.check_space(doing, steps.size_in_bytes())?;
+        self.directory.check_space(doing, steps.size_in_bytes().saturating_add(self.extra_reserve))?;
         self.directory.check_files(doing)?;
         let mut options = WriteOptions::default();
         options.disable_wal(true);
@@ -147,7 +179,7 @@ impl KvStore for RocksKvStore {
         let old = self.current();
         let dir = self.directory.path();
         let opened = self.directory.opened();
-        let next = opened.within(|_| Generation::build(&self.directory, old.number() + 1, sorted, &self.cache.0));
+        let next = opened.within(|_| Generation::build(&self.directory, old.number() + 1, sorted, &self.options.0));
         let next = next.map_err(unchanged)?;
         if let Err(error) = replace_file(dir, GENERATION, pointer(next.number()).as_bytes()) {
             next.retire();
@@ -265,13 +297,20 @@ impl View<'_> {
         options
     }
 
-    fn collect(&self, mut found: DBRawIterator<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
-        let mut out = Vec::new();
-        while out.len() < limit
-            && let Some((key, value)) = found.item()
-        {
+    fn collect(
+        &self,
+        mut found: DBRawIterator<'_>,
+        limit: usize,
+        bytes_max: usize,
+        direction: Direction,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
+        let (mut out, mut bytes) = (Vec::new(), 0);
+        while let Some((key, value)) = found.item() {
             out.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+            bytes += key.len() + value.len();
             match direction {
+                // One more step could cross any number of deleted keys.
+                _ if out.len() == limit || bytes >= bytes_max => break,
                 Direction::Forward => found.next(),
                 Direction::Backward => found.prev(),
             }
@@ -289,6 +328,16 @@ impl KvView for View<'_> {
     }
 
     fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        self.scan_within(range, limit, usize::MAX, direction)
+    }
+
+    fn scan_within(
+        &self,
+        range: KeyRange<'_>,
+        limit: usize,
+        bytes: usize,
+        direction: Direction,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
         if range.is_empty() || limit == 0 {
             return Ok(Vec::new());
         }
@@ -309,6 +358,6 @@ impl KvView for View<'_> {
             Direction::Forward => found.seek_to_first(),
             Direction::Backward => found.seek_to_last(),
         }
-        self.collect(found, limit, direction)
+        self.collect(found, limit, bytes, direction)
     }
 }

@@ -29,10 +29,12 @@ mod log_format;
 mod log_store;
 mod manifest;
 mod meta_store;
+mod metrics;
 mod multi_get;
 mod options;
 mod reclaim;
 mod scrub;
+mod tuning;
 
 pub use backend::RocksDb;
 pub use kv_store::RocksKvStore;

@@ -1,8 +1,12 @@
 //! The RocksDB options.
 
+use d_engine_core::{BackendOptions, Result};
+use rocksdb::statistics::StatsLevel;
 use rocksdb::{
     BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, InfoLogger, LogLevel, Options, ReadOptions,
 };
+
+use crate::tuning;
 
 /// Bytes of writes in memory before they become a file.
 pub(crate) const WRITE_BUFFER: usize = 32 << 20;
@@ -38,8 +42,7 @@ fn common(may_make: bool) -> Options {
     options.set_max_background_jobs(2);
     options.set_write_buffer_size(WRITE_BUFFER);
     options.set_compression_type(DBCompressionType::Lz4);
-    // RocksDB's info log would grow without bound, and a failure to write it would go unnoticed.
-    options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Fatal, |_, _| {}));
+    options.set_info_logger(logger());
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
     options
@@ -68,23 +71,35 @@ pub(crate) fn entries() -> Options {
     options
 }
 
-/// For the state machine's data.
-pub(crate) fn data(may_make: bool, cache: &Cache) -> Options {
-    let mut options = common(may_make);
+/// For the state machine's data. All generations of a store share the cache and the statistics.
+pub(crate) fn data(cache_bytes: usize, given: &BackendOptions) -> Result<Options> {
+    let mut options = common(false);
+    options.set_memtable_prefix_bloom_ratio(0.02);
+    options.set_memtable_whole_key_filtering(true);
+    // Spreads the writeback of a table file, so that the log's fsyncs do not wait for all of it.
+    options.set_bytes_per_sync(1 << 20);
+    let mut options = tuning::apply(options, given)?;
     let mut table = BlockBasedOptions::default();
-    table.set_block_size(16 << 10);
+    table.set_block_size(8 << 10);
     table.set_bloom_filter(10.0, false);
-    table.set_block_cache(cache);
+    table.set_block_cache(&Cache::new_lru_cache(cache_bytes));
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     options.set_block_based_table_factory(&table);
-    options.set_bottommost_compression_type(DBCompressionType::Zstd);
-    options
+    options.enable_statistics();
+    options.set_statistics_level(StatsLevel::ExceptHistogramOrTimers);
+    // Options that were parsed from a string do not keep the callback of an earlier logger alive.
+    options.set_info_logger(logger());
+    Ok(options)
 }
 
-/// One cache for all generations of a store's data.
-pub(crate) fn data_cache(options: &RocksKvOptions) -> Cache {
-    Cache::new_lru_cache(options.cache_bytes)
+/// Passes warnings on. RocksDB's own log file would grow without bound, and a failure to write it would go unnoticed.
+fn logger() -> InfoLogger {
+    InfoLogger::new_callback_logger(LogLevel::Warn, |level, message| {
+        if matches!(level, LogLevel::Warn | LogLevel::Error | LogLevel::Fatal) {
+            tracing::warn!("RocksDB: {}", message.trim_end());
+        }
+    })
 }
 
 /// Reads of a range of keys, which never look at what lies outside.

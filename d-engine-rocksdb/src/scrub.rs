@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use d_engine_core::{Error, Result, Scrubber};
-use rocksdb::{Cache, DB, ReadOptions};
+use rocksdb::{DB, ReadOptions};
 
 use crate::error::Failures;
 use crate::options;
@@ -33,7 +33,7 @@ pub(crate) fn read_slice(
 }
 
 fn read(path: &Path, start: &[u8], failures: &Failures, scrubber: &mut dyn Scrubber) -> Result<Option<Vec<u8>>> {
-    let mut options = options::data(false, &Cache::new_lru_cache(CACHE_BYTES));
+    let mut options = options::data(CACHE_BYTES, &Default::default())?;
     options.set_max_open_files(OPEN_FILES_MAX);
     let db = failures.read("scrubbing", DB::open_for_read_only(&options, path, false))?;
     let mut reading = ReadOptions::default();

@@ -184,9 +184,9 @@ fn a_directory_of_another_kind_or_a_newer_format_is_refused_by_name() {
         matches!(&error, Error::Unsupported { what } if what.contains("data 1") && what.contains("log 1")),
         "{error}"
     );
-    fs::write(dir.path().join("FORMAT"), "d-engine-rocksdb data 2\n").unwrap();
+    fs::write(dir.path().join("FORMAT"), "d-engine-rocksdb data 3\n").unwrap();
     let error = RocksKvStore::open(dir.path()).unwrap_err();
-    assert!(matches!(&error, Error::Unsupported { what } if what.contains("data 2")), "{error}");
+    assert!(matches!(&error, Error::Unsupported { what } if what.contains("data 3")), "{error}");
 }
 
 #[test]

@@ -1,6 +1,9 @@
 //! One sled database in its own directory. It is locked, synced where sled does not sync, and refuses writes after a
 //! failure. Nothing here knows what is stored.
 
+mod space;
+mod succession;
+
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fmt;
@@ -8,7 +11,8 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, OnceLock};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use d_engine_core::directory::{
@@ -23,18 +27,11 @@ pub(crate) const SLED: &str = "sled";
 /// This file exists while sled makes its first files, because sled cannot open what a crash leaves of them.
 const MAKING: &str = "MAKING";
 const VERSION: u32 = 1;
+/// The format of data that may have [chunks](crate::generation) or a [successor](succession).
+const DATA_VERSION_2: &str = "d-engine-sled data 2\n";
 
 /// How long the last handle waits for sled's threads to close the files.
 const RELEASE_MAX: Duration = Duration::from_secs(10);
-
-/// The space that a write leaves free, for sled's buffered writes and its cleaning of old segments.
-#[cfg(unix)]
-const RESERVE_BYTES: u64 = 16 << 20;
-
-/// The size of a segment of sled's log, which is its default.
-const SEGMENT_BYTES: usize = 512 << 10;
-/// A key in the default tree, which is otherwise unused.
-const PADDING: &str = "padding";
 
 /// What a directory holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,6 +58,8 @@ pub(crate) struct Database {
     db: Option<Db>,
     /// Leads into `open`. sled keeps this path, and creates and removes files below it at any time.
     dir: PathBuf,
+    /// sled's own directory.
+    path: PathBuf,
     open: OpenDirectory,
     /// The file that sled writes, through a descriptor of our own: it sees every write error itself.
     file: File,
@@ -68,7 +67,12 @@ pub(crate) struct Database {
     /// waits for the sync must get it.
     syncing: Mutex<BTreeSet<OsString>>,
     failure: OnceLock<String>,
-    _lock: FileLock,
+    is_version_2: AtomicBool,
+    /// The bytes that were admitted since a write last waited for sled's buffers.
+    buffered: AtomicUsize,
+    cached: AtomicUsize,
+    /// Shared with a successor.
+    lock: Arc<FileLock>,
 }
 
 impl fmt::Debug for Database {
@@ -90,29 +94,35 @@ impl Database {
 
     fn open_located(open: OpenDirectory, dir: &Path, content: Content, cache_bytes: u64) -> Result<Self> {
         let lock = FileLock::of_directory(dir)?;
-        let is_new = !is_used(dir, content)?;
+        let is_version_2 = content == Content::Data && matches!(has_format(dir, DATA_VERSION_2), Ok(true));
+        let path = succession::current(dir)?;
+        let is_new = !is_used(dir, &path, &if is_version_2 { DATA_VERSION_2.to_owned() } else { content.format() })?;
         if is_new {
             begin_to_make(dir)?;
         } else {
             // Best effort, because another user may own the directory.
             let _ = make_private(dir);
         }
-        remove_unfinished(&dir.join(SLED))?;
-        let db = open_sled(&dir.join(SLED), cache_bytes)?;
-        let path = dir.join(SLED).join("db");
-        let file = open_for_sync(&path).map_err(|error| Error::io(format!("opening {}", path.display()), error))?;
-        let database = Self {
-            db: Some(db),
-            dir: dir.to_path_buf(),
-            open,
-            file,
-            syncing: Mutex::default(),
-            failure: OnceLock::new(),
-            _lock: lock,
-        };
+        remove_unfinished(&path)?;
+        let database = Self::start(open, dir, path, Arc::new(lock), is_version_2, cache_bytes)?;
         database.flush()?;
         database.sync_everything(is_new.then_some(content))?;
         Ok(database)
+    }
+
+    fn start(
+        open: OpenDirectory,
+        dir: &Path,
+        path: PathBuf,
+        lock: Arc<FileLock>,
+        is_version_2: bool,
+        cache_bytes: u64,
+    ) -> Result<Self> {
+        let (db, file) = (Some(open_sled(&path, cache_bytes)?), path.join("db"));
+        let file = open_for_sync(&file).map_err(|error| Error::io(format!("opening {}", file.display()), error))?;
+        let (dir, is_version_2, (syncing, failure, buffered, cached)) =
+            (dir.to_path_buf(), is_version_2.into(), Default::default());
+        Ok(Self { db, dir, path, open, file, syncing, failure, is_version_2, buffered, cached, lock })
     }
 
     /// The tree of that name, made if needed.
@@ -144,20 +154,18 @@ impl Database {
         }
     }
 
-    /// Returns `NoSpace` unless `bytes` can be written without using the reserve. After a failed write, sled rejects all calls until it
-    /// is reopened, so a full disk must be detected in advance.
-    #[cfg(unix)]
-    pub(crate) fn check_space(&self, bytes: usize) -> Result<()> {
-        let Ok(space) = rustix::fs::fstatvfs(&self.file) else { return Ok(()) };
-        if space.f_blocks > 0 && space.f_bavail.saturating_mul(space.f_frsize) < RESERVE_BYTES + 2 * bytes as u64 {
-            return Err(Error::NoSpace { doing: format!("writing to {}", self.open.path().display()) });
-        }
-        Ok(())
+    /// Returns a number that this database has never returned before.
+    pub(crate) fn new_id(&self) -> Result<u64> {
+        self.written("writing", self.db()?.generate_id())
     }
 
-    /// The free space is not known on Windows.
-    #[cfg(windows)]
-    pub(crate) fn check_space(&self, _bytes: usize) -> Result<()> {
+    /// Makes earlier versions refuse the directory, because they would misread it.
+    pub(crate) fn label_as_version_2(&self) -> Result<()> {
+        if !self.is_version_2.load(Ordering::Relaxed) {
+            let written = write_format(&self.dir, DATA_VERSION_2).and_then(|()| sync_dir(&self.dir));
+            written.map_err(|error| Error::refused(self.place("writing FORMAT"), error))?;
+            self.is_version_2.store(true, Ordering::Relaxed);
+        }
         Ok(())
     }
 
@@ -191,29 +199,15 @@ impl Database {
         let doing = "syncing the store";
         let sync = |path: &Path, error| Error::io(format!("{doing}: {}", path.display()), error);
         // Large values first: sled's log refers to their files.
-        sync_blobs(&self.dir.join(SLED).join("blobs"), &mut synced).map_err(|(path, e)| self.poison(sync(&path, e)))?;
+        sync_blobs(&self.path.join("blobs"), &mut synced).map_err(|(path, e)| self.poison(sync(&path, e)))?;
         self.written(doing, db.flush())?;
         self.file.sync_data().map_err(|error| self.poison(sync(&self.dir, error)))
-    }
-
-    /// Flushes, and makes sled delete the files of large values that were replaced or removed. It does so only once the current segment
-    /// of its log is full, and large values add almost nothing to that, so this fills it.
-    pub(crate) fn flush_and_reclaim(&self) -> Result<()> {
-        self.flush()?;
-        if lock(&self.syncing).is_empty() || self.check_space(SEGMENT_BYTES).is_err() {
-            return Ok(());
-        }
-        let (db, padding) = (self.db()?, vec![0; SEGMENT_BYTES / 16]);
-        for _ in 0..=16 {
-            self.written("reclaiming space", db.insert(PADDING, &padding[..]).and_then(|_| db.remove(PADDING)))?;
-        }
-        self.flush()
     }
 
     /// Fsyncs the files and directories that sled does not sync when it opens, and writes `FORMAT` in a new directory.
     fn sync_everything(&self, new: Option<Content>) -> Result<()> {
         let doing = |error| Error::io(format!("syncing the contents of {}", self.dir.display()), error);
-        sync_files(&self.dir.join(SLED)).map_err(doing)?;
+        sync_files(&self.path).map_err(doing)?;
         if let Some(content) = new {
             write_format(&self.dir, &content.format()).map_err(doing)?;
         }
@@ -231,7 +225,7 @@ impl Drop for Database {
     fn drop(&mut self) {
         // No caller is left to return an error to.
         let _ = self.flush();
-        if !close_sled(self.db.take(), &self.dir.join(SLED)) {
+        if !close_sled(self.db.take(), &self.path) {
             // sled's threads still use the path, which must not come to name the next file that the process opens.
             std::mem::forget(self.open.clone());
         }
@@ -240,11 +234,15 @@ impl Drop for Database {
 
 /// Replaces `FORMAT` atomically. It is durable once `dir` is fsynced.
 pub(crate) fn write_format(dir: &Path, format: &str) -> io::Result<()> {
-    let temporary = dir.join("FORMAT.tmp");
+    replace_file(dir, FORMAT, format)
+}
+
+fn replace_file(dir: &Path, name: &str, text: &str) -> io::Result<()> {
+    let temporary = dir.join(name).with_extension("tmp");
     let mut file = create_file(&temporary)?;
-    file.write_all(format.as_bytes())?;
+    file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    fs::rename(&temporary, dir.join(FORMAT))
+    fs::rename(&temporary, dir.join(name))
 }
 
 /// Drops the last handle, and waits until sled's threads have closed its file: they may outlive the handle for a moment, and
@@ -313,12 +311,12 @@ fn sync_files(dir: &Path) -> io::Result<()> {
 }
 
 /// Returns whether the directory has been opened before. If so, sled's files must exist, because sled would create empty ones.
-fn is_used(dir: &Path, content: Content) -> Result<bool> {
-    if !has_format(dir, &content.format())? {
+fn is_used(dir: &Path, path: &Path, format: &str) -> Result<bool> {
+    if !has_format(dir, format)? {
         return Ok(false);
     }
-    match ["db", "conf"].into_iter().find(|name| !dir.join(SLED).join(name).exists()) {
-        Some(missing) => Err(Error::corrupt(format!("{}: {SLED}/{missing} is missing", dir.display()))),
+    match ["db", "conf"].into_iter().find(|name| !path.join(name).exists()) {
+        Some(missing) => Err(Error::corrupt(format!("{} is missing", path.join(missing).display()))),
         None => Ok(true),
     }
 }

@@ -1,43 +1,41 @@
-//! The state machine's data in sled: one tree per generation of the data, and the number of the current one.
+//! The key-value store. sled hardly ever shrinks its file, so space is returned by copying the pairs to a new database.
 
 use std::fmt;
+use std::ops::Bound;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, RwLock};
+use std::time::Duration;
 
 use bytes::Bytes;
-use d_engine_core::sync::{read_lock, write_lock};
-use d_engine_core::{Direction, Error, KeyRange, KvStore, Result, WriteBatch, WriteOp};
-use sled::{Batch, IVec, Tree};
+use d_engine_core::sync::{lock, read_lock, write_lock};
+use d_engine_core::{Direction, KeyRange, KvStore, Result, WriteBatch, WriteOp};
 
 use crate::database::{Content, Database};
+use crate::trees::Trees;
 
-const META: &str = "meta";
-const GENERATION: &str = "generation";
-const DATA: &str = "data-";
-/// Bytes of memory for pages.
+/// The default size of the cache.
 const CACHE_BYTES: u64 = 256 << 20;
+/// sled counts a page at its size on disk, but it occupies more in memory.
+const MEMORY_PER_CACHED_BYTE: u64 = 2;
+/// The data is copied if its files exceed four times its size by this much. A new database can be three times as large.
+const WASTE_BYTES_MIN: u64 = 16 << 20;
+/// Writes wait while this much is copied, and then get a turn.
+const STEP_PAIRS: usize = 512;
+const STEP_BYTES: usize = 1 << 20;
+const PAUSE: Duration = Duration::from_millis(1);
 
-/// A key-value store on sled. It has no views: sled has none.
-///
-/// [`replace_all`](KvStore::replace_all) fills a new tree, and one durable write makes it the one that counts; a tree
-/// that does not count is removed when the store is opened.
+/// A key-value store on sled. sled has no views, so the state machine provides them.
 pub struct SledKvStore {
-    // Trees before the database: its last handle closes sled. Held exclusively while a batch is applied, so that scans
-    // see whole batches.
-    current: RwLock<Generation>,
-    meta: Tree,
-    writer: Mutex<()>,
-    database: Database,
-}
-
-struct Generation {
-    number: u64,
-    data: Tree,
+    current: RwLock<Arc<Trees>>,
+    /// Held by every write. An unfinished copy gets the writes too; it is taken out if it misses one.
+    copy: Mutex<Option<Arc<Trees>>>,
+    reclaiming: Mutex<()>,
+    cache_bytes: u64,
 }
 
 impl fmt::Debug for SledKvStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SledKvStore").field("database", &self.database).finish_non_exhaustive()
+        f.debug_struct("SledKvStore").field("database", &self.current().database).finish_non_exhaustive()
     }
 }
 
@@ -56,134 +54,108 @@ impl SledKvStore {
     /// # Errors
     /// As [`SledKvStore::open`].
     pub fn open_with_cache(dir: impl AsRef<Path>, bytes: u64) -> Result<Self> {
-        let database = Database::open(dir.as_ref(), Content::Data, bytes)?;
-        let meta = database.tree(META)?;
-        let number = match meta.get(GENERATION).map_err(|error| database.error("reading the generation", error))? {
-            None => 0,
-            Some(bytes) => u64::from_be_bytes(
-                (*bytes)
-                    .try_into()
-                    .map_err(|_| Error::corrupt(database.place("the generation number is not 8 bytes long")))?,
-            ),
-        };
-        let name = tree_name(number);
-        let names = database.tree_names()?;
-        if number > 0 && !names.contains(&name) {
-            return Err(Error::corrupt(database.place(&format!("the tree {name} is missing"))));
+        let cache_bytes = bytes / MEMORY_PER_CACHED_BYTE;
+        let trees = Trees::open(Database::open(dir.as_ref(), Content::Data, cache_bytes)?)?;
+        trees.database.remove_others()?;
+        Ok(Self {
+            current: RwLock::new(Arc::new(trees)),
+            copy: Mutex::default(),
+            reclaiming: Mutex::default(),
+            cache_bytes,
+        })
+    }
+
+    fn current(&self) -> Arc<Trees> {
+        Arc::clone(&read_lock(&self.current))
+    }
+
+    /// Copies all pairs and switches to the copy. Returns false if that was cancelled, or if the copy has missed a write.
+    fn move_to(&self, next: &Arc<Trees>, is_cancelled: &dyn Fn() -> bool) -> Result<bool> {
+        *lock(&self.copy) = Some(Arc::clone(next));
+        let mut last = Bytes::new();
+        loop {
+            std::thread::sleep(PAUSE);
+            let (must_stop, copy) = (is_cancelled(), lock(&self.copy));
+            if must_stop || copy.is_none() {
+                return Ok(false);
+            }
+            let rest = KeyRange { start: Bound::Excluded(&last[..]), ..KeyRange::ALL };
+            let pairs = self.scan_within(rest, STEP_PAIRS, STEP_BYTES, Direction::Forward)?;
+            let is_full = pairs.len() == STEP_PAIRS
+                || pairs.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() >= STEP_BYTES;
+            last = pairs.last().map_or(last, |(key, _)| key.clone());
+            next.write(WriteBatch { ops: pairs.into_iter().map(|(key, value)| WriteOp::Put(key, value)).collect() })?;
+            if !is_full {
+                break;
+            }
         }
-        for garbage in names.iter().filter(|other| other.starts_with(DATA) && **other != name) {
-            database.drop_tree(garbage)?;
-        }
-        let current = RwLock::new(Generation { number, data: database.tree(&name)? });
-        Ok(Self { current, meta, writer: Mutex::new(()), database })
-    }
-
-    fn current(&self) -> RwLockReadGuard<'_, Generation> {
-        read_lock(&self.current)
-    }
-
-    fn current_mut(&self) -> RwLockWriteGuard<'_, Generation> {
-        write_lock(&self.current)
-    }
-
-    fn lock_writer(&self) -> Result<MutexGuard<'_, ()>> {
-        let writer = self.writer.lock().map_err(|_| Error::Poisoned { why: "a write to the store panicked".into() })?;
-        self.database.check()?;
-        Ok(writer)
-    }
-
-    fn read(&self, tree: &Tree, key: &[u8]) -> Result<Option<Bytes>> {
-        let found = tree.get(key).map_err(|error| self.database.error("reading a key", error))?;
-        Ok(found.map(|value| Bytes::copy_from_slice(&value)))
-    }
-
-    fn fill(&self, data: &Tree, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
-        for pair in sorted {
-            let (key, value) = pair?;
-            self.database.check_space(key.len() + value.len())?;
-            self.database.written("writing the replacement data", data.insert(&key[..], &value[..]))?;
-        }
-        Ok(())
-    }
-
-    fn collect(&self, items: impl Iterator<Item = sled::Result<(IVec, IVec)>>) -> Result<Vec<(Bytes, Bytes)>> {
-        let mut out = Vec::new();
-        for item in items {
-            let (key, value) = item.map_err(|error| self.database.error("reading a range", error))?;
-            out.push((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)));
-        }
-        Ok(out)
+        // Most of the fsync happens while writes continue.
+        next.database.flush()?;
+        let mut copy = lock(&self.copy);
+        let Some(next) = copy.take() else { return Ok(false) };
+        next.database.succeed(&self.current().database)?;
+        *write_lock(&self.current) = next;
+        Ok(true)
     }
 }
 
 impl KvStore for SledKvStore {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.read(&self.current().data, key)
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        self.current().get(key)
     }
 
-    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        if range.is_empty() {
-            return Ok(Vec::new());
-        }
-        let current = self.current();
-        let items = current.data.range::<&[u8], _>((range.start, range.end));
-        match direction {
-            Direction::Forward => self.collect(items.take(limit)),
-            Direction::Backward => self.collect(items.rev().take(limit)),
-        }
+    fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
+        self.current().get_many(keys)
     }
 
-    fn write(&self, batch: WriteBatch) -> Result<(), Error> {
-        let _writer = self.lock_writer()?;
-        let len = |op: &WriteOp| match op {
-            WriteOp::Put(key, value) => key.len() + value.len(),
-            WriteOp::Delete(key) => key.len(),
-        };
-        self.database.check_space(batch.ops.iter().map(len).sum())?;
-        let mut steps = Batch::default();
-        for op in &batch.ops {
-            match op {
-                WriteOp::Put(key, value) => steps.insert(&key[..], &value[..]),
-                WriteOp::Delete(key) => steps.remove(&key[..]),
-            }
-        }
-        let current = self.current_mut();
-        self.database.written("writing", current.data.apply_batch(steps))
+    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
+        self.current().scan(range, limit, direction)
     }
 
-    fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>) -> Result<(), Error> {
-        let _writer = self.lock_writer()?;
-        self.database.check_space(0)?;
-        let old = self.current().number;
-        let next = tree_name(old + 1);
-        let data = self.database.tree(&next)?;
-        if let Err(error) = self.fill(&data, sorted) {
-            drop(data);
-            // What stays is removed by the next open; the caller's error is the one that counts.
-            let _ = self.database.drop_tree(&next);
-            return Err(error);
-        }
-        self.database.flush()?;
-        self.database
-            .written("switching to the replacement data", self.meta.insert(GENERATION, &(old + 1).to_be_bytes()))?;
-        self.database.flush()?;
-        *self.current_mut() = Generation { number: old + 1, data };
-        // Done already; a failure has poisoned the store, and the next open removes the tree.
-        let _ = self.database.drop_tree(&tree_name(old));
+    fn scan_within(
+        &self,
+        range: KeyRange<'_>,
+        limit: usize,
+        bytes: usize,
+        direction: Direction,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
+        self.current().scan_within(range, limit, bytes, direction)
+    }
+
+    fn flush(&self) -> Result<()> {
+        self.current().flush()
+    }
+
+    fn write(&self, batch: WriteBatch) -> Result<()> {
+        let mut copy = lock(&self.copy);
+        let next = copy.take().map(|next| (next, batch.clone()));
+        self.current().write(batch)?;
+        *copy = next.and_then(|(next, batch)| next.write(batch).is_ok().then_some(next));
         Ok(())
     }
 
-    fn flush(&self) -> Result<(), Error> {
-        self.database.flush_and_reclaim()
+    fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
+        let mut copy = lock(&self.copy);
+        *copy = None;
+        self.current().replace_all(sorted)
     }
 
-    /// At one point in time, though there are no views.
-    fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
-        let current = self.current();
-        keys.iter().map(|key| self.read(&current.data, key)).collect()
+    /// Copies the pairs to a new database while writes continue.
+    fn reclaim_space(&self, live_bytes: u64, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
+        let (_reclaiming, old) = (lock(&self.reclaiming), self.current());
+        if old.database.disk_bytes()? <= live_bytes.saturating_mul(4).saturating_add(WASTE_BYTES_MIN) {
+            return Ok(());
+        }
+        old.database.check_space(usize::try_from(live_bytes).unwrap_or(usize::MAX))?;
+        let next = Arc::new(Trees::open(old.database.successor(self.cache_bytes)?)?);
+        let moved = self.move_to(&next, is_cancelled);
+        *lock(&self.copy) = None;
+        let unused = if matches!(moved, Ok(true)) { old } else { next };
+        while Arc::strong_count(&unused) > 1 {
+            std::thread::sleep(PAUSE);
+        }
+        drop(unused);
+        d_engine_core::release_free_memory();
+        moved.and(self.current().database.remove_others())
     }
-}
-
-fn tree_name(number: u64) -> String {
-    format!("{DATA}{number:016x}")
 }

@@ -7,6 +7,7 @@
 //! <dir>/LOCK      held while the directory is open
 //! <dir>/FORMAT    what the directory holds, and the version of its format; written once it can be used
 //! <dir>/sled/     sled's own files; a log in files has those of `d-engine-file` instead
+//! <dir>/CURRENT   names the directory that has replaced `sled/`, once the data has been copied to return space
 //! ```
 //!
 //! * [`Sled`]: the backend, which opens the two stores below.
@@ -27,16 +28,18 @@
 //!   state cannot be detected. Some damage makes sled panic on opening; that is caught and reported as `Corrupt`.
 //! * **A failed write can destroy the store.** After an I/O error in one of sled's own writes, the next open may find
 //!   damage. A full disk is also an error until the store is reopened.
-//! * **Write amplification is high.** sled also keeps removed data for a while, and writes large values to separate
-//!   files.
+//! * **Write amplification is high.** sled also keeps removed data for a while.
 //! * Version 0.34 no longer gets fixes, and its successor is unfinished.
 
 mod backend;
 mod database;
 mod engine;
+mod generation;
+mod journal;
 mod kv_store;
 mod log_store;
 mod meta_store;
+mod trees;
 
 pub use backend::Sled;
 pub use engine::{SledLogStore, SledMetaStore, SledStorageEngine};

@@ -176,7 +176,7 @@ fn a_garbled_format_file_is_damage_and_a_newer_one_is_unsupported() {
     for garbled in [&b"d-engine-sled d\xe1ta 1\n"[..], b"d-engine-sled da", b""] {
         assert!(matches!(open_with(garbled), Err(Error::Corrupt { .. })), "{garbled:?}");
     }
-    assert!(matches!(open_with(b"d-engine-sled data 2\n"), Err(Error::Unsupported { .. })));
+    assert!(matches!(open_with(b"d-engine-sled data 3\n"), Err(Error::Unsupported { .. })));
     open_with(b"d-engine-sled data 1\n").unwrap();
 }
 

@@ -124,7 +124,7 @@ impl Error {
     ///
     /// Use it only if **repeating the call is safe**. A write may have taken effect, as after a lost connection, but must not do so
     /// once a later write has succeeded, and no earlier successful write may have been lost. Otherwise use [`Error::backend`],
-    /// after which the store must be reopened.
+    /// and fail every call until the store is reopened.
     pub fn unavailable(doing: impl Into<String>, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
         Self::Shortage { doing: doing.into(), source: std::io::Error::new(UNAVAILABLE, source) }
     }

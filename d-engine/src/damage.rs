@@ -192,6 +192,18 @@ pub(crate) fn is_damage(error: &Error) -> bool {
     }
 }
 
+/// Whether a store has failed in a way that opening it again may cure, such as a lost connection.
+pub(crate) fn is_backend_failure(error: &Error) -> bool {
+    use ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionRefused, ConnectionReset, NotConnected};
+    match error {
+        Error::Backend(_) => true,
+        Error::Io { source, .. } | Error::Shortage { source, .. } => {
+            matches!(source.kind(), BrokenPipe | ConnectionAborted | ConnectionRefused | ConnectionReset | NotConnected)
+        }
+        _ => false,
+    }
+}
+
 /// Whether an operation has failed for lack of disk space.
 pub(crate) fn is_disk_full(error: &Error) -> bool {
     match error {

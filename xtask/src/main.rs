@@ -3,12 +3,12 @@
 //! `verify` checks the source tree and never writes to it; `fix` and `codegen` change it.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool talks on its standard streams")]
 
-/// Arguments of cargo that select every member that builds without RocksDB, except continuous backup, which has its own lane. It is a
+/// Arguments of cargo that select every member that builds without RocksDB, except continuous backup and PostgreSQL, which have lanes. It is a
 /// macro so that `concat!` accepts it.
 macro_rules! without_rocksdb {
     () => {
         " --workspace --exclude=d-engine-rocksdb --exclude=mixed-cluster --exclude=rocksdb-cluster \
-         --exclude=d-engine-backup "
+         --exclude=d-engine-backup --exclude=postgres-cluster "
     };
 }
 

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Forward;
 use super::audit::{Action, Refusals};
 use super::leases::is_about_lease;
+use super::read::BACKGROUND_READS_MAX;
 use crate::{ClientError, NodeService, ReadMode, Result, revision_query};
 
 /// How long a node tries to catch up with the leader before it refuses a request.
@@ -68,7 +69,8 @@ impl Gate {
     /// Returns the caller that presents `proof` from `address`. The proof is verified when the caller makes a request.
     pub fn caller(&self, proof: Proof, address: Option<SocketAddr>) -> Caller {
         let (known, long_read) = (Mutex::default(), Semaphore::new(1));
-        Caller { gate: self.clone(), proof, address, method: "request", known, long_read }
+        let background_reads = self.node().background_read_timeout().map(|_| Semaphore::new(BACKGROUND_READS_MAX));
+        Caller { gate: self.clone(), proof, address, method: "request", known, long_read, background_reads }
     }
 
     pub(super) fn long_reads(&self) -> Arc<Semaphore> {
@@ -147,6 +149,8 @@ pub struct Caller {
     known: Mutex<Option<(u64, Arc<Permissions>)>>,
     /// Held while one of its long reads is in flight.
     pub(super) long_read: Semaphore,
+    /// Bounds the responses that wait for a pipeline's client, if the node reads in the background.
+    pub(super) background_reads: Option<Semaphore>,
 }
 
 impl Caller {

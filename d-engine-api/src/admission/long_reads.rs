@@ -14,8 +14,8 @@ use crate::{ClientError, ReadMode, Result, revision_query};
 impl Caller {
     /// Runs a query for which [`is_long`] is true. Rejects a range whose records exceed `len_max` bytes.
     pub(super) async fn ask_long(&self, query: KvQuery, mode: ReadMode, len_max: usize) -> Result<(LogId, KvAnswer)> {
-        if mode != ReadMode::Local {
-            // Waiting for a quorum must not occupy a thread.
+        if mode != ReadMode::Local || self.background_reads.is_some() {
+            // Waiting for a quorum, or for a store that hangs, must not occupy a thread.
             self.node().ask(revision_query(), mode).await?;
         }
         // One at a time, so that results do not pile up for a pipeline whose client does not read them.
@@ -54,7 +54,7 @@ impl Caller {
 }
 
 /// Returns whether a query may visit more keys than one page holds.
-pub(super) fn is_long(query: &KvQuery) -> bool {
+pub fn is_long(query: &KvQuery) -> bool {
     match query {
         KvQuery::Range(range) if range.span.is_empty() || range.span.single_key().is_some() => false,
         KvQuery::Range(range) => range.count_only || range.with_count || range.whole || range.revision != 0,

@@ -28,5 +28,7 @@ mod write;
 
 pub use audit::{AUDIT, Audited};
 pub use caller::{AccessState, Caller, Gate, Proof};
+#[doc(hidden)]
+pub use long_reads::is_long;
 pub use read::AdmittedWatch;
 pub use write::{Admitted, Forward, ShortPuts, Write, WriteRules, check_write};

@@ -9,11 +9,15 @@ use bytes::Bytes;
 use d_engine_core::command::{KvWatch, Permissions};
 use d_engine_core::{KvAnswer, KvQuery, LogId, WatchSink};
 use futures_util::future::BoxFuture;
+use tokio::sync::SemaphorePermit;
 
 use super::leases::is_about_lease;
 use super::long_reads::is_long;
 use super::{AccessState, Caller};
 use crate::{ClientError, FRAME_LEN_MAX, ReadMode, Reply, Result, revision_query};
+
+/// The maximum number of reads, or batches of them, that one pipeline has in flight on a store that may block.
+pub(super) const BACKGROUND_READS_MAX: usize = 256;
 
 impl Caller {
     /// Runs a key-value query. One that may visit many keys runs on a blocking thread.
@@ -34,6 +38,7 @@ impl Caller {
 
     /// Like [`ask`](Caller::ask), for an encoded query to any state machine. Rejects a range that cannot fit in a frame.
     pub async fn read(&self, query: Bytes, mode: ReadMode) -> Result<Reply> {
+        let _permit = self.background_permit().await?;
         if !self.is_checked() && !self.is_long_encoded(&query) {
             let reply = self.node().read(query.clone(), mode).await;
             if !self.is_checked() {
@@ -44,6 +49,15 @@ impl Caller {
         let (at, answer) =
             Box::pin(self.ask_checked(query, mode, FRAME_LEN_MAX)).await.inspect_err(self.refusal_of("read"))?;
         Ok(Reply { at, response: answer.encode() })
+    }
+
+    async fn background_permit(&self) -> Result<Option<SemaphorePermit<'_>>> {
+        let Some(permits) = &self.background_reads else { return Ok(None) };
+        if let Ok(permit) = permits.try_acquire() {
+            return Ok(Some(permit));
+        }
+        let limit = self.node().background_read_timeout().unwrap_or_default() / 4;
+        Box::pin(tokio::time::timeout(limit, permits.acquire())).await.map(Result::ok).map_err(|_| ClientError::Busy)
     }
 
     async fn ask_checked(&self, query: KvQuery, mode: ReadMode, len_max: usize) -> Result<(LogId, KvAnswer)> {
@@ -77,6 +91,7 @@ impl Caller {
         if count == 0 {
             return Vec::new();
         }
+        let Ok(_permit) = self.background_permit().await else { return vec![Err(ClientError::Busy); count] };
         let replies = self.node().read_together(&queries[..count], bytes_max).await;
         match self.permissions() {
             Ok(after) if after.as_ref().map(Arc::as_ptr) == before.as_ref().map(Arc::as_ptr) => replies,

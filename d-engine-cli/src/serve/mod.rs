@@ -175,7 +175,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     let request_timeout = Duration::from_millis(config.limits.request_timeout_ms);
     // Polled first, so that the handlers exist during a long start. Without them, a container's first process ignores SIGTERM.
     let mut interrupted = std::pin::pin!(interrupted());
-    let mut repaired = None;
+    let (mut repaired, mut pause) = (None, Duration::ZERO);
     let working_dir = std::env::current_dir().ok();
     loop {
         // A repair or a wait may take long. Clients try another node sooner if the port is closed meanwhile.
@@ -212,7 +212,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
         tokio::select! {
             () = &mut interrupted => info(format_args!("node {id} received a signal and is shutting down")),
             () = &mut parent_gone => info(format_args!("node {id} is shutting down because its parent process exited")),
-            dir = repair::until_due(&node) => (restarts, repaired) = (true, dir),
+            dir = repair::until_due(&node, &mut pause) => (restarts, repaired) = (true, dir),
             () = events::log_until_end(&node, &warnings) => {}
             () = warnings.if_join_has_no_effect(&node) => {}
             () = exposure::warn_if_open(&node) => {}

@@ -1,7 +1,7 @@
 //! Starts the node again when a repair or a restart can cure its failure.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use d_engine::cluster::FailureKind;
 use d_engine::storage::directory::OpenDirectory;
@@ -12,10 +12,14 @@ use super::{disk_fault, supervisor};
 use crate::program;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// The pause before a failed store is reopened doubles within these bounds, until a run has lasted for `HEALTHY_AFTER`.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+const HEALTHY_AFTER: Duration = Duration::from_secs(60);
 /// How often a failed node is asked whether the cause was damage.
 const POLL: Duration = Duration::from_millis(100);
 
-/// Starts the node. While it must wait for a repair or for disk space, this logs why, serves that as its status, and retries.
+/// Starts the node. While it must wait for a repair, disk space or its store, this logs why, serves that as its status, and retries.
 ///
 /// `repaired` is the directory whose repair is due. If its volume has been unmounted, a start could found a cluster in its place.
 pub(super) async fn start(
@@ -24,7 +28,8 @@ pub(super) async fn start(
     mut on_wait: impl FnMut(),
 ) -> Result<Node, StartupError> {
     let attempts = async {
-        let (mut logged, notice) = (String::new(), RepairNotice::default());
+        let notice = if repaired.is_some() { RepairNotice::for_restart() } else { RepairNotice::default() };
+        let mut logged = String::new();
         loop {
             let dir = repaired.get_or_insert_with(|| OpenDirectory::at(&config.node.data_dir));
             dir.check().map_err(|source| StartupError::DirectoryReplaced { source })?;
@@ -56,8 +61,18 @@ pub(super) fn follow_mount(working_dir: Option<&Path>) {
 }
 
 /// Completes when the node has failed in a way that a restart will cure. Returns the directory to repair, if any.
-pub(super) async fn until_due(node: &Node) -> Option<OpenDirectory> {
+///
+/// `pause` carries the back-off from one run to the next.
+pub(super) async fn until_due(node: &Node, pause: &mut Duration) -> Option<OpenDirectory> {
+    let started = Instant::now();
     let failure = node.failed().await;
+    if node.report().failure_kind == Some(FailureKind::Backend) && !node.needs_repair() {
+        // An entry that the store always rejects must not cause a tight loop.
+        *pause = if started.elapsed() > HEALTHY_AFTER { PAUSE_MIN } else { (*pause * 2).clamp(PAUSE_MIN, PAUSE_MAX) };
+        warn(format_args!("node {} restarts in {} ms to reopen its store; {failure}", node.id(), pause.as_millis()));
+        tokio::time::sleep(*pause).await;
+        return Some(node.data_directory());
+    }
     if node.has_wrong_id() {
         warn(format_args!("node {} restarts, because its cluster knows it under another id", node.id()));
         return None;

@@ -18,6 +18,7 @@ mod descriptors;
 mod disaster;
 mod doctor;
 mod engines;
+mod footprint;
 mod help;
 mod key_value;
 mod load_balancers;

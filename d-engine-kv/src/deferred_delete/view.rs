@@ -10,13 +10,13 @@ use crate::record::Record;
 use crate::removal::{REMOVALS_KEY, Removal};
 use crate::scan::Scan;
 
-pub(super) struct SweptView<'a> {
+pub(crate) struct SweptView<'a> {
     stored: &'a dyn KvView,
     pub(super) removals: Vec<Removal>,
 }
 
 impl<'a> SweptView<'a> {
-    pub(super) fn new(stored: &'a dyn KvView) -> Result<Self> {
+    pub(crate) fn new(stored: &'a dyn KvView) -> Result<Self> {
         Ok(Self { stored, removals: Removal::load(stored)? })
     }
 

@@ -7,7 +7,7 @@ use d_engine_core::{Direction, KeyRange, KvView, Result};
 
 use super::area;
 
-pub(super) struct MergedView<'a>(pub(super) &'a dyn KvView);
+pub(crate) struct MergedView<'a>(pub(crate) &'a dyn KvView);
 
 impl KvView for MergedView<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {

@@ -117,6 +117,12 @@ impl Thread<'_> {
                 state.waits = true;
                 state = unpoisoned(self.shared.news.wait(state));
             }
+            if let Some((watch, sink)) = state.unplaced.pop() {
+                let may_read = !state.stop;
+                drop(state);
+                self.shared.place(watch, sink, may_read);
+                continue;
+            }
             if state.stop {
                 // Register new watchers, so that they are notified of the stop too.
                 let arrived = std::mem::take(&mut state.arrived);
@@ -295,7 +301,11 @@ impl Thread<'_> {
                 WatchEnd::Slow { next_revision: next }
             };
             drop(state);
-            if self.shared.stored_from().is_some_and(|first| first <= next || self.shared.holds.is_held(next - 1)) {
+            let Ok(stored_from) = self.shared.stored_from() else {
+                self.end_slow(id, next);
+                return true;
+            };
+            if stored_from.is_some_and(|first| first <= next || self.shared.holds.is_held(next - 1)) {
                 if watcher.is_within_revision {
                     // The store would repeat the part that was sent. After `Slow`, the reader discards it and restarts
                     // the revision.
@@ -306,8 +316,9 @@ impl Thread<'_> {
                 return true;
             }
             match self.shared.unchanged_until(&watcher.span, next) {
-                Some(number) => watcher.number = number,
-                None => self.end(id, end),
+                Ok(Some(number)) => watcher.number = number,
+                Ok(None) => self.end(id, end),
+                Err(_) => self.end_slow(id, next),
             }
             return true;
         }
@@ -375,8 +386,11 @@ impl Thread<'_> {
         let pages = match stored::read(&*store, &self.shared.holds, &watcher.span, revisions, rest, watcher.step) {
             Ok(Some(pages)) => pages,
             Ok(None) => {
-                let first_revision =
-                    self.shared.stored_from().unwrap_or_else(|| self.shared.lock().history.first_revision());
+                let Ok(stored_from) = self.shared.stored_from() else {
+                    self.end_slow(id, next);
+                    return true;
+                };
+                let first_revision = stored_from.unwrap_or_else(|| self.shared.lock().history.first_revision());
                 self.end(id, WatchEnd::Compacted { first_revision });
                 return true;
             }

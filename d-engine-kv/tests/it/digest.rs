@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use d_engine_core::command::{KvReject, SessionHeader};
 use d_engine_core::{
-    Direction, Entry, EntryKind, Error, KeyRange, KvCommand, KvOutcome, KvRequest, KvStore, SnapshotChecksum,
-    StateMachine, WriteBatch,
+    Direction, Entry, EntryKind, KeyRange, KvCommand, KvOutcome, KvRequest, KvStore, SnapshotChecksum, StateMachine,
+    WriteBatch,
 };
 use d_engine_kv::KvStateMachine;
 use d_engine_mem::MemKvStore;
@@ -84,7 +84,7 @@ fn the_wording_of_a_result_that_another_version_stored_does_not_count() {
 }
 
 #[test]
-fn a_large_state_is_paced_in_steps_and_is_not_hashed_without_a_view() {
+fn a_large_state_is_paced_in_steps_and_is_also_hashed_without_views() {
     let value = "v".repeat(1 << 19);
     let puts: Vec<_> = (0..70).map(|n| put(&n.to_string(), &value)).collect();
     let (with_views, without) = (machine(), machine_without_views());
@@ -97,5 +97,5 @@ fn a_large_state_is_paced_in_steps_and_is_not_hashed_without_a_view() {
     };
     with_views.begin_digest().unwrap().unwrap().digest(&mut pace).unwrap();
     assert!(steps.len() > 35 && (35 << 20..36 << 20).contains(&steps.iter().sum::<usize>()), "{steps:?}");
-    assert!(matches!(without.begin_digest(), Err(Error::Unsupported { .. })));
+    assert_eq!(check_digest(&without), check_digest(&with_views));
 }

@@ -63,9 +63,11 @@ fn next_revision(mailbox: &Mailbox) -> Vec<KvChange> {
 #[test]
 fn a_large_deletion_writes_small_batches_and_ends_in_the_same_bytes() {
     for command in [KvCommand::DeleteRange(delete_all()), KvCommand::LeaseRevoke { id: 1 }, between_puts()] {
-        // A store without views deletes directly.
         let (direct_store, store) = (TestStore::default(), TestStore::with_views());
-        let (direct, machine) = (filled(&direct_store, history(), b"v"), filled(&store, history(), b"v"));
+        let (direct, machine) = (
+            filled(&direct_store, history(), b"v").with_direct_deletions_max(2 * KEYS),
+            filled(&store, history(), b"v"),
+        );
         store.fail(true);
         apply(&machine, entries(KEYS as u64 + 3, std::slice::from_ref(&command))).unwrap_err();
         store.fail(false);

@@ -198,3 +198,26 @@ impl KvView for Counting<&dyn KvView> {
         self.0.count_keys(range)
     }
 }
+
+#[test]
+fn large_ranges_have_the_same_counts_in_a_store_that_cannot_count() {
+    for keep_ms in [None, Some(0)] {
+        let (counting, other) = (machine(), machine_without_views());
+        let key = |number: usize| format!("{:04}", number % 2_000);
+        let mut commands: Vec<_> = (0..2_000).map(|number| put(&key(number), "v")).collect();
+        commands.push(KvCommand::HistoryLimit { keep_ms });
+        for round in 0..12 {
+            let first = d_engine_core::StateMachine::last_applied(&counting).index + 1;
+            assert_eq!(outcomes(&counting, first, &commands), outcomes(&other, first, &commands));
+            for (start, end) in [("", "z"), ("0010", "1990"), ("05", "12"), ("00", "01"), ("1", "0")].repeat(2) {
+                let mut range = KvRange::new(KeySpan { start: start.into(), end: Some(end.into()) });
+                (range.limit, range.with_count, range.count_only) = (3, round % 2 == 0, round % 2 == 1);
+                let count = |machine| crate::support::ask(machine, &KvQuery::Range(range.clone()));
+                assert_eq!(count(&other), count(&counting), "{start}..{end} in round {round}");
+            }
+            let change =
+                |n: usize| [delete(&key(n * 331)), put(&key(n * 662), "again"), put(&(key(n * 97) + "+"), "new")];
+            commands = (0..round * round).map(|n| n + 5 * round).flat_map(change).collect();
+        }
+    }
+}

@@ -156,9 +156,14 @@ fn a_view_given_up_lets_the_store_go() {
 }
 
 #[test]
-fn a_store_without_views_leaves_it_to_the_engine_to_hold_applies() {
+fn a_store_without_views_is_written_to_while_its_snapshot_is_taken() {
     let machine = machine_without_views();
-    assert!(machine.begin_snapshot().unwrap().is_none());
+    outcomes(&machine, 1, &[put("a", "old"), put("b", "old")]);
+    let write = |view: Box<dyn d_engine_core::SnapshotView>| view.write(tempfile::tempdir().unwrap().path()).unwrap();
+    let (expected, view) =
+        (write(machine.begin_snapshot().unwrap().unwrap()), machine.begin_snapshot().unwrap().unwrap());
+    outcomes(&machine, 3, &[put("a", "new"), delete("b"), put("c", "new")]);
+    assert_eq!(write(view), expected);
 }
 
 proptest! {

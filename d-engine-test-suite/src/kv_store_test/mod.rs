@@ -81,6 +81,7 @@ macro_rules! __kv_store_laws {
                 random_histories_match_the_model
                 sizes_up_to_the_limits_are_stored
                 reclaiming_space_changes_nothing
+                a_checkpoint_keeps_its_contents
                 concurrent_calls_match_the_model
             }
             crash_laws {

@@ -5,6 +5,7 @@
 pub(crate) mod atomic;
 pub(crate) mod data;
 pub(crate) mod histories;
+pub(crate) mod metrics;
 pub(crate) mod races;
 pub(crate) mod scrubs;
 

@@ -53,10 +53,11 @@ pub trait Suite<B: Sync> {
 }
 
 /// The laws that follow the basic ones. Once a law has failed, they would only find the same fault in a more complex case.
-const SEARCHES: [&str; 4] = [
+const SEARCHES: [&str; 5] = [
     "random_histories_match_the_model",
     "sizes_up_to_the_limits_are_stored",
     "reclaiming_space_changes_nothing",
+    "a_checkpoint_keeps_its_contents",
     "concurrent_calls_match_the_model",
 ];
 

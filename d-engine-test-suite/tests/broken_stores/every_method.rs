@@ -24,14 +24,15 @@ async fn of_the_log_and_the_hard_state() {
 #[tokio::test]
 async fn of_a_key_value_store_and_its_views() {
     kv_laws::random_histories_match_the_model(&InDirectory::<Spies>::new()).await.unwrap();
+    kv_laws::a_checkpoint_keeps_its_contents(&InDirectory::<Spies>::new()).await.unwrap();
     assert_eq!([uncalled("kv_store.rs", "KvStore"), uncalled("kv_store.rs", "KvView")], ["", ""]);
 }
 
 #[tokio::test]
 async fn of_a_state_machine() {
     machine_laws::random_histories_match_the_model(&Spies).await.unwrap();
-    // The default `apply` calls the first. The next three are internal to the built-in store, and no node calls the others.
-    let expected = "apply_chunk recorded_cluster set_cluster app_runtime is_empty snapshot_metadata entry_term \
+    // The default `apply` calls the first. The next four are internal to the built-in store, and no node calls the others.
+    let expected = "apply_chunk save_checkpoint recorded_cluster set_cluster app_runtime is_empty snapshot_metadata entry_term \
         update_last_applied persist_last_applied update_last_snapshot_metadata persist_last_snapshot_metadata \
         save_hard_state flush_async";
     assert_eq!(uncalled("state_machine.rs", "StateMachine"), expected);
@@ -84,6 +85,7 @@ spy! { LogStore on Arc<dyn LogStore> {
     is_write_durable() -> bool;
     store_limits() -> StoreLimits;
     is_in_doubt() -> bool;
+    store_metrics() -> Vec<StoreMetric>;
     disk_bytes(range: RangeInclusive<u64>) -> Option<u64>;
 } {
     persist_entries(entries: Vec<Entry>) -> Result<()>;
@@ -128,6 +130,8 @@ spy! { KvStore on MemKvStore {
     never_waits() -> bool;
     copies_short_values() -> bool;
     get_many(keys: &[Bytes]) -> Result<Vec<Option<Bytes>>>;
+    store_metrics() -> Vec<StoreMetric>;
+    checkpoints() -> Option<&dyn Checkpoints>;
     memory_bytes() -> Option<u64>;
     reclaim_space(live_bytes: u64, is_cancelled: &dyn Fn() -> bool) -> Result<()>;
     scrub(scrubber: &mut dyn Scrubber) -> Result<()>;
@@ -166,6 +170,7 @@ spy! { StateMachine on KvStateMachine {
     key_value_counts() -> Option<KeyValueCounts>;
     store_limits() -> StoreLimits;
     limit_history(bytes: u64);
+    store_metrics() -> Vec<StoreMetric>;
     release_space() -> Result<()>;
     reclaim_space(is_cancelled: &dyn Fn() -> bool) -> Result<()>;
     is_key_value() -> bool;

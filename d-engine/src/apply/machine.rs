@@ -55,7 +55,12 @@ impl MachineHandle {
         std::array::from_fn(of_all)
     }
 
-    /// Runs `ask` on the state machine. Returns `None` if it has been released.
+    /// Returns the state machine for a call that may block, and so must not hold a shard's lock.
+    pub(crate) fn share(&self) -> Option<Arc<dyn StateMachine>> {
+        read_lock(&self.own().machine).clone()
+    }
+
+    /// Runs `ask`, which must not block, on the state machine. Returns `None` if it has been released.
     pub(crate) fn ask<T>(&self, ask: impl FnOnce(&dyn StateMachine) -> T) -> Option<T> {
         let machine = read_lock(&self.own().machine);
         machine.as_deref().map(ask)
@@ -64,15 +69,24 @@ impl MachineHandle {
     /// Releases the state machine. No request reaches it afterwards, even if handles to the node still exist.
     pub(crate) fn release(&self) {
         for Handle { machine, .. } in &self.handles {
-            write_lock(machine).take();
+            // Dropping the last reference closes the store, which may block, so the lock is released first.
+            let _released = write_lock(machine).take();
         }
     }
 }
 
 /// Finds out whether a state machine that declares no name implements the key-value API. An error or a panic means that it does not.
 pub(crate) fn answers_key_value_queries(machine: &dyn StateMachine) -> bool {
-    let Ok(Ok((answer, _))) = catch(|| machine.read_at(revision_query().encode())) else { return false };
-    matches!(KvAnswer::decode_bytes(answer), Ok(KvAnswer::Get { .. }))
+    probe(machine) == Some(true)
+}
+
+/// Like [`answers_key_value_queries`], but returns `None` while the store is unavailable.
+pub(crate) fn probe(machine: &dyn StateMachine) -> Option<bool> {
+    match catch(|| machine.read_at(revision_query().encode())) {
+        Ok(Ok((answer, _))) => Some(matches!(KvAnswer::decode_bytes(answer), Ok(KvAnswer::Get { .. }))),
+        Ok(Err(error)) if error.is_unavailable() => None,
+        _ => Some(false),
+    }
 }
 
 /// Returns the built-in state machine's link to its application's code.

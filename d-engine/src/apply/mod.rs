@@ -12,6 +12,7 @@ pub(crate) mod last_applied;
 pub(crate) mod machine;
 pub(crate) mod mark;
 pub(crate) mod pace;
+pub(crate) mod read_pool;
 pub(crate) mod recent;
 mod reclaim;
 pub(crate) mod snapshots;
@@ -266,7 +267,10 @@ impl Applier {
                 None => self.snapshots.request(reply, events),
                 Some(why) => reply.send(Err(Refusal::Unknown(why.clone()))),
             },
-            ApplyJob::Built(built) => self.snapshots.built(built, events),
+            ApplyJob::Built(built) => match &self.failed {
+                None => self.snapshots.built(built, events),
+                Some(why) => self.snapshots.built_after_failure(built, why, events),
+            },
             ApplyJob::Fail { why } => self.fail(why),
         }
     }

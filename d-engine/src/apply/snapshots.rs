@@ -3,6 +3,8 @@
 //! A state machine that offers views keeps applying entries while another thread writes the snapshot. Any other state
 //! machine is blocked until the snapshot is written. Consensus decides which log entries to purge afterwards.
 
+mod checkpoints;
+
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -33,7 +35,8 @@ const PADDING_BYTES_MAX: u64 = 4096;
 
 /// The outcome of a snapshot build.
 pub(crate) struct Built {
-    at: LogId,
+    /// `None` for the flush that precedes a checkpoint.
+    at: Option<LogId>,
     result: Result<(), Error>,
 }
 
@@ -95,6 +98,10 @@ pub(crate) struct Progress {
     is_supported: bool,
     /// A snapshot is due regardless of the thresholds.
     is_wanted: bool,
+    /// When the last checkpoint was measured.
+    measured_at: Instant,
+    /// When an ordinary snapshot was last needed instead.
+    demanded_at: Instant,
 }
 
 struct Unmeasured {
@@ -131,6 +138,8 @@ impl Progress {
             not_before: None,
             is_supported: true,
             is_wanted: false,
+            measured_at: Instant::now(),
+            demanded_at: Instant::now(),
         }
     }
 
@@ -251,7 +260,7 @@ impl Snapshots {
     /// Begins a snapshot if one is due.
     pub(crate) fn maybe_begin(&mut self, log: &dyn LogStore, events: &EventLoop) {
         self.progress.measure(log);
-        if self.is_due() {
+        if self.is_due() || self.is_checkpoint_due() {
             self.begin(events);
         }
     }
@@ -307,7 +316,7 @@ impl Snapshots {
         if self.progress.building.is_none() && !self.progress.is_behind() {
             // The last snapshot may have been discarded as damaged.
             let last = self.store.newest().filter(|newest| newest.at().index >= self.progress.last_at);
-            match last {
+            match last.filter(|_| !(self.store.is_portable_demanded() && self.store.has_checkpoint())) {
                 Some(newest) => return reply.send(Ok(newest.at())),
                 None if self.progress.label.at.index > 0 => {}
                 None => {
@@ -324,22 +333,33 @@ impl Snapshots {
     }
 
     fn begin(&mut self, events: &EventLoop) {
+        if !self.takes_checkpoints() || self.flush_on_thread().is_err() {
+            self.build(events);
+        }
+    }
+
+    fn build(&mut self, events: &EventLoop) {
         self.progress.covered_bytes = self.progress.bytes;
         let label = self.progress.label.clone();
         let waiting = std::mem::take(&mut self.progress.waiting);
         self.progress.served.extend(waiting);
         // Taking a snapshot does not change the state, and every replica would panic in the same way, so the node continues.
-        let result = catch(|| match self.machine.begin_snapshot()? {
-            Some(view) => self.write_on_thread(view, label.clone()).map(|()| false),
-            None => self.write_now(label.clone()).map(|()| true),
+        let result = catch(|| {
+            if self.takes_checkpoints() && self.checkpoint(label.clone())? {
+                return Ok(false);
+            }
+            match self.machine.begin_snapshot()? {
+                Some(view) => self.write_on_thread(view, label.clone()).map(|()| false),
+                None => self.write_now(label.clone()).map(|()| true),
+            }
         });
         match result.unwrap_or_else(|what| Err(Error::backend(format!("the state machine panicked: {what}")))) {
             Ok(false) => {}
             Ok(true) => {
                 events.report(Input::SnapshotMade { last_included: label.at });
-                self.built(Built { at: label.at, result: Ok(()) }, events);
+                self.built(Built { at: Some(label.at), result: Ok(()) }, events);
             }
-            Err(error) => self.built(Built { at: label.at, result: Err(error) }, events),
+            Err(error) => self.built(Built { at: Some(label.at), result: Err(error) }, events),
         }
     }
 
@@ -352,22 +372,31 @@ impl Snapshots {
                 label.at
             )));
         }
-        let (store, queue, panicked) = (Arc::clone(&self.store), Arc::clone(&self.queue), Arc::clone(&self.queue));
+        let (store, machine) = (Arc::clone(&self.store), Arc::clone(&self.machine));
+        self.on_thread(Some(at), move || {
+            let is_hashed = view.hashes_whole_file();
+            let sum = store.build(machine.is_key_value(), |dir| view.write(dir))?;
+            store.keep_hashed(at, configuration_of(&label)?, sum, is_hashed.then_some(sum))?;
+            flush_data_on_disk(&*machine);
+            Ok(())
+        })
+    }
+
+    /// Runs a step of a build in the background. `at` is set if the step completes the snapshot.
+    fn on_thread(
+        &mut self,
+        at: Option<LogId>,
+        step: impl FnOnce() -> Result<(), Error> + Send + 'static,
+    ) -> Result<(), Error> {
+        let (queue, panicked, events) = (Arc::clone(&self.queue), Arc::clone(&self.queue), Weak::clone(&self.events));
         let report = move |queue: &ApplyQueue, result| {
             // The queue is closed only at shutdown, when the result no longer matters.
             let _ = queue.push(ApplyJob::Built(Built { at, result }));
         };
-        let events = Weak::clone(&self.events);
-        let (is_key_value, machine) = (self.machine.is_key_value(), Arc::clone(&self.machine));
         let write = move || {
-            let is_hashed = view.hashes_whole_file();
-            let keep = |sum| store.keep_hashed(at, configuration_of(&label)?, sum, is_hashed.then_some(sum));
-            let result = store.build(is_key_value, |dir| view.write(dir)).and_then(keep);
-            if result.is_ok() {
-                flush_data_on_disk(&*machine);
-            }
-            if let Some(events) = events.upgrade().filter(|_| result.is_ok()) {
-                events.report(Input::SnapshotMade { last_included: at });
+            let result = step();
+            if let Some((events, last_included)) = events.upgrade().zip(at).filter(|_| result.is_ok()) {
+                events.report(Input::SnapshotMade { last_included });
             }
             report(&queue, result);
         };
@@ -389,6 +418,12 @@ impl Snapshots {
         Ok(())
     }
 
+    /// Like [`built`](Self::built) for a replica that has failed, whose state must not become a snapshot.
+    pub(crate) fn built_after_failure(&mut self, built: Built, why: &str, events: &EventLoop) {
+        self.progress.waiting.drain(..).for_each(|reply| reply.send(Err(Refusal::Unknown(why.to_owned()))));
+        if built.at.is_some() { self.built(built, events) } else { self.finish() }
+    }
+
     /// Handles the outcome of a build.
     pub(crate) fn built(&mut self, built: Built, events: &EventLoop) {
         let Built { at, result } = built;
@@ -396,6 +431,8 @@ impl Snapshots {
             // The thread is about to exit. If it panicked, `result` already reports that.
             let _ = thread.join();
         }
+        // If the flush has failed, the checkpoint's own flush reports that.
+        let Some(at) = at else { return self.build(events) };
         let served = std::mem::take(&mut self.progress.served);
         self.store.note_failure(result.as_ref().err().map(Error::to_string));
         match result {

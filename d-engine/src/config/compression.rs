@@ -1,4 +1,4 @@
-//! The snapshot compression setting.
+//! The compression settings.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,7 +6,7 @@ use std::str::FromStr;
 use d_engine_core::snapshot::SnapshotCompression;
 use serde::{Deserialize, Serialize};
 
-/// The compression of snapshots that this node takes. Snapshots from other nodes can be read regardless of this setting.
+/// The compression of the snapshots or the log that this node writes. Both can be read regardless of this setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]

@@ -98,6 +98,7 @@ impl StorageSection {
     pub(crate) fn backend_options(&self) -> BackendOptions {
         let mut options = self.options.to_backend_options();
         options.cache_bytes = self.cache_bytes;
+        options.compresses_log = self.log_compression != super::Compression::None;
         options.tail_bytes = self.tail_bytes;
         options.segment_bytes_max = self.segment_bytes_max;
         options

@@ -204,6 +204,10 @@ sections! {
         /// The log is purged in whole segments, so smaller segments save disk space but require more frequent file rotation.
         /// A new segment takes at most 1/64 of the free space, or 1 MiB if that is more.
         segment_bytes_max: u64 = 64 << 20, BYTES;
+        /// Compression algorithm for new log entries.
+        ///
+        /// Existing entries can be read regardless of this setting.
+        log_compression: Compression = Compression::None;
         /// The storage engine's own options, such as a connection string.
         ///
         /// Set each one as `storage.options.NAME`. An option that the engine does not declare is refused.
@@ -242,6 +246,12 @@ sections! {
         /// This key applies to the built-in key-value store, unless the application constructs that state machine itself. Snapshots from
         /// other nodes can be read regardless of this setting.
         compression: Compression = Compression::None;
+        /// Keep a checkpoint of the store as the local snapshot, instead of a second copy of the data.
+        ///
+        /// Only `rocksdb` supports this, and only if `kv` and `snapshots` are on one file system. A checkpoint shares the store's files,
+        /// so repairing damaged data requires a peer or a backup. Only one snapshot is kept, whatever `kept` says.
+        /// Versions before 0.3.3 cannot open the directory afterwards.
+        checkpoints: bool = false;
     }
 
     /// Consistency checks, scrubbing and automatic repair.

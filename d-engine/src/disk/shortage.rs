@@ -1,6 +1,6 @@
-//! Retries while the system is short of disk space, file descriptors or memory.
+//! Retries while a store is unavailable, or the system is short of disk space, file descriptors or memory.
 //!
-//! Only operations that were rejected before they changed anything are retried. Meanwhile, the node accepts no new
+//! Only operations that are safe to repeat are retried. Meanwhile, the node accepts no new
 //! writes and transfers leadership.
 
 use std::time::Duration;
@@ -27,7 +27,9 @@ pub(crate) fn retry_while_short<T>(
         let result = attempt();
         match &result {
             Err(error) if error.severity() == Severity::Retryable && !is_over() => {
-                if refused == 0 {
+                if refused == 0 && error.is_unavailable() {
+                    tracing::error!(%error, "{what} is paused until the store is available again");
+                } else if refused == 0 {
                     tracing::error!(%error, "{what} is paused until disk space, file descriptors or memory become available");
                 }
                 if refused % REPORT_EVERY == 0 {

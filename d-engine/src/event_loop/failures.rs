@@ -1,21 +1,22 @@
 //! Reports storage failures to the consensus core, and remembers their kind, because the core keeps only the message.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, OnceLock};
 
 use d_engine_api::FailureKind;
 use d_engine_core::Error;
 use d_engine_raft::Input;
 
 use super::EventLoop;
-use crate::damage::{Damage, is_disk_full};
+use crate::damage::{Damage, is_backend_failure, is_disk_full};
+use crate::util::sync::lock;
 
 #[derive(Debug, Default)]
 pub(super) struct Failures {
     /// The first failure that stopped the node.
     fatal: OnceLock<FailureKind>,
-    /// Whether the latest shortage was one of disk space.
-    is_disk_full: AtomicBool,
+    /// The kind of the latest shortage.
+    shortage: Mutex<Option<FailureKind>>,
     has_diverged: AtomicBool,
 }
 
@@ -46,9 +47,9 @@ impl EventLoop {
         self.report(Input::StorageFailed { why });
     }
 
-    /// Reports that writes are blocked until disk space, file descriptors or memory become available.
+    /// Reports that writes are blocked until the store, disk space, file descriptors or memory become available.
     pub(crate) fn report_shortage(&self, error: &Error) {
-        self.failures.is_disk_full.store(kind_of(error) == FailureKind::DiskFull, Ordering::Release);
+        *lock(&self.failures.shortage) = Some(kind_of(error));
         self.report(Input::StorageFull { why: error.to_string() });
     }
 
@@ -59,7 +60,7 @@ impl EventLoop {
 
     /// The kind of failure of a node whose writes are blocked.
     pub(crate) fn shortage(&self) -> FailureKind {
-        if self.failures.is_disk_full.load(Ordering::Acquire) { FailureKind::DiskFull } else { FailureKind::Other }
+        lock(&self.failures.shortage).unwrap_or(FailureKind::Other)
     }
 
     /// Whether the node has stopped because its state is not that of its cluster.
@@ -76,6 +77,7 @@ impl EventLoop {
 fn kind_of(error: &Error) -> FailureKind {
     match error {
         _ if is_disk_full(error) => FailureKind::DiskFull,
+        _ if is_backend_failure(error) => FailureKind::Backend,
         Error::Io { source, .. } if source.kind() == std::io::ErrorKind::ReadOnlyFilesystem => FailureKind::ReadOnly,
         // Of a failure on one of its own threads, a store keeps only the message.
         Error::Poisoned { why } => match FailureKind::of_text(why) {

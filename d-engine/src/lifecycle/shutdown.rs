@@ -10,7 +10,7 @@ use tokio::task::AbortHandle;
 
 use crate::node_core::NodeCore;
 use crate::util::sync::lock;
-use crate::util::threads::{join_all, join_all_blocking};
+use crate::util::threads::{join_all, join_all_blocking, spawn};
 
 /// How long calls in flight may take to finish once the node ends.
 const DRAIN_MAX: Duration = Duration::from_millis(1000);
@@ -124,7 +124,8 @@ impl Shutdown {
     async fn stop(&self) -> Vec<String> {
         self.close();
         let threads = std::mem::take(&mut *lock(&self.threads));
-        let hanging = join_all(threads, JOIN_MAX).await;
+        let mut hanging = join_all(threads, JOIN_MAX).await;
+        hanging.extend(join_all(self.close_store(), if hanging.is_empty() { JOIN_MAX } else { DRAIN_MAX }).await);
         for thread in &hanging {
             tracing::error!(
                 node = self.node.id(),
@@ -132,10 +133,16 @@ impl Shutdown {
                 "a thread did not exit because it is blocked on storage I/O"
             );
         }
-        self.node.report();
-        self.node.release_machine();
         tracing::info!(node = self.node.id(), "stopped");
         hanging
+    }
+
+    /// Releases the state machine on a thread, because closing its store may block, and a read may hang.
+    fn close_store(&self) -> Vec<JoinHandle<()>> {
+        self.node.report();
+        let node = Arc::clone(&self.node);
+        let thread = spawn(format!("d-engine-{}-close", node.id()), move || node.release_machine(), drop);
+        thread.inspect_err(|_| self.node.release_machine()).into_iter().collect()
     }
 
     fn close(&self) {
@@ -181,14 +188,17 @@ impl Drop for Shutdown {
         self.node.end_tasks();
         self.close();
         self.node.transport.abort();
-        for thread in join_all_blocking(std::mem::take(&mut *lock(&self.threads)), DROP_MAX) {
+        let mut hanging = join_all_blocking(std::mem::take(&mut *lock(&self.threads)), DROP_MAX);
+        if !self.ended.initialized() {
+            let limit = if hanging.is_empty() { DROP_MAX } else { DRAIN_MAX };
+            hanging.extend(join_all_blocking(self.close_store(), limit));
+        }
+        for thread in hanging {
             tracing::warn!(
                 node = self.node.id(),
                 thread,
                 "the node was dropped, but one of its threads has not exited yet"
             );
         }
-        self.node.report();
-        self.node.release_machine();
     }
 }

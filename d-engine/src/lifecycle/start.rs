@@ -397,10 +397,8 @@ fn spawn_threads(
         },
     )?;
     let queues = CloseOnDrop { disk: writes, applying };
-    let (late, tokio) = (Arc::clone(events), Handle::current());
+    let late = Arc::clone(events);
     let run = move || {
-        // The clock that deadlines go by is the application's.
-        let _within = tokio.enter();
         consensus.run();
         drop(queues);
         late.expire_remaining_calls();

@@ -18,5 +18,5 @@ pub(crate) use process::report_process;
 pub(crate) use recorder::text;
 #[cfg(feature = "prometheus")]
 pub use recorder::{RecorderError, install};
-pub(crate) use storage::StorageSizes;
+pub(crate) use storage::{StorageSizes, StoreMetrics};
 pub(crate) use work::{Failure, Work};

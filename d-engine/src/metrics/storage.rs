@@ -1,8 +1,10 @@
-//! Metrics for the disk usage of a node's directory, and the free space.
+//! Metrics for the disk usage of a node's directory and the free space, and the stores' own metrics.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use d_engine_api::metrics::{Metric, Reporter};
+use d_engine_core::StoreMetric;
 
 use crate::util::fs::size_on_disk;
 
@@ -38,6 +40,41 @@ impl StorageSizes {
         }
         reporter.gauge(&FREE, &[], self.free as f64);
         reporter.gauge(&CAPACITY, &[], self.capacity as f64);
+    }
+}
+
+/// Exports what the stores report about themselves.
+pub(crate) struct StoreMetrics {
+    reporter: Reporter,
+    /// The last value of each counter, by store and name.
+    totals: BTreeMap<(&'static str, &'static str), u64>,
+}
+
+impl StoreMetrics {
+    pub(crate) fn new(node: u64) -> Self {
+        Self { reporter: Reporter::of_node(node), totals: BTreeMap::new() }
+    }
+
+    pub(crate) fn report(&mut self, stores: &[(&'static str, Vec<StoreMetric>)]) {
+        for (store, metrics) in stores {
+            for &StoreMetric { name, help, value, .. } in metrics {
+                let (metric, label) = (Metric::count(name, help), [("store", *store)]);
+                if name.ends_with("_total") {
+                    let before = self.totals.insert((store, name), value).unwrap_or(0);
+                    self.reporter.counter(&metric, &label).increment(value.saturating_sub(before));
+                } else {
+                    self.reporter.gauge(&metric, &label, value as f64);
+                }
+            }
+        }
+        self.reporter.end_round();
+    }
+}
+
+impl Drop for StoreMetrics {
+    fn drop(&mut self) {
+        // An empty round withdraws the gauges.
+        self.reporter.end_round();
     }
 }
 

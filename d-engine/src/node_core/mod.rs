@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_api::admission::Forward;
-use d_engine_api::{ClientError, LeaderHint, PartNames, ReadMode, Reason, Reply, Result, Trace, Traced};
+use d_engine_api::{ClientError, FailureKind, LeaderHint, PartNames, ReadMode, Reason, Reply, Result, Trace, Traced};
 use d_engine_core::{Error, KEY_VALUE_MACHINE, KvCommand, KvRequest, StateMachine, UNNAMED_MACHINE};
 use d_engine_raft::{NodeId, Rejection};
 use futures_util::TryFutureExt as _;
@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use crate::NodeConfig;
 use crate::apply::access_floor::AccessFloor;
 use crate::apply::machine::MachineHandle;
+use crate::apply::read_pool::ReadPool;
 use crate::event_loop::{Applied, EventLoop, Kind, NotAccepted, Permit, Refusal};
 use crate::metrics::{Failure, StorageSizes, Work};
 use crate::snapshots::store::SnapshotStore;
@@ -82,11 +83,14 @@ pub(crate) struct NodeCore {
     /// Tasks of the node itself; they end with it.
     tasks: Mutex<JoinSet<()>>,
     /// Released at the end, so that the machine's directory is free although handles of the node remain.
-    machine: MachineHandle,
+    machine: Arc<MachineHandle>,
+    /// Whether reads run on the caller's thread. Otherwise they may block, and run on `reads`.
+    never_waits: bool,
+    reads: Arc<ReadPool>,
     is_key_value: bool,
     names: PartNames,
     /// Whether the state machine implements the key-value API. For an unnamed one, the first key-value request finds out.
-    speaks_key_value: OnceLock<bool>,
+    speaks_key_value: Arc<OnceLock<bool>>,
     /// A linearizable read has succeeded since the start.
     has_caught_up: AtomicBool,
 }
@@ -123,7 +127,10 @@ impl NodeCore {
             names,
             log_limits,
         } = parts;
+        let handle = Arc::new(MachineHandle::new(&machine));
         Self {
+            reads: ReadPool::new(Arc::clone(&handle), config.limits.max_inflight_proposals),
+            never_waits: machine.never_waits(),
             reporting: Mutex::new(Reporting::of_node(config.node.id)),
             storage_sizes: Mutex::default(),
             availability: Availability::new(&config, applied.load(Ordering::Acquire), access_floor),
@@ -148,11 +155,11 @@ impl NodeCore {
             observed: tokio::sync::Mutex::default(),
             tasks: Mutex::default(),
             is_key_value: machine.is_key_value(),
-            machine: MachineHandle::new(&machine),
-            speaks_key_value: match names.state_machine.as_str() {
+            machine: handle,
+            speaks_key_value: Arc::new(match names.state_machine.as_str() {
                 UNNAMED_MACHINE => OnceLock::new(),
                 name => OnceLock::from(name == KEY_VALUE_MACHINE),
-            },
+            }),
             names,
             has_caught_up: AtomicBool::new(false),
         }
@@ -217,9 +224,15 @@ impl NodeCore {
                         {
                             break error;
                         }
-                        let _reservation = match self.check_space(&command).and_then(|()| self.check_quota(&command)) {
-                            Ok(reservation) => reservation,
-                            Err(error) => break error,
+                        if let Err(error) = self.check_space(&command).and_then(|()| self.check_quota(&command)) {
+                            break error;
+                        }
+                        let _reservation = match self.copying(&command) {
+                            Some(copying) => match Box::pin(self.reserve_copies(copying)).await {
+                                Ok(reservation) => reservation,
+                                Err(error) => break error,
+                            },
+                            None => None,
                         };
                         let attempt = if self.is_for_app(&command) {
                             self.propose_for_app(&command, deadline).await
@@ -280,6 +293,9 @@ impl NodeCore {
 
     /// Asks the state machine.
     pub(crate) async fn read(&self, query: Bytes, mode: ReadMode) -> Result<Reply> {
+        if !self.never_waits && self.app_query_in(&query).is_none() {
+            return Box::pin(self.read_on_pool(query, mode)).await;
+        }
         self.make_fresh(query.len(), mode).await?;
         let Some(asked) = self.app_query_in(&query).map(|query| self.ask_app(query)) else {
             return self.read_here(query);
@@ -289,6 +305,9 @@ impl NodeCore {
 
     /// Asks the state machine for a key.
     pub(crate) async fn read_bytes(&self, key: &[u8], mode: ReadMode) -> Result<Option<Bytes>> {
+        if !self.never_waits {
+            return Box::pin(self.read_bytes_on_pool(key.to_vec(), mode)).await;
+        }
         self.make_fresh(key.len(), mode).await?;
         self.with_machine(|machine| machine.get_bytes(key))
     }
@@ -375,12 +394,15 @@ impl NodeCore {
             ClientError::Rejected { .. } => Failure::Rejected,
             ClientError::NotLeader { .. } => Failure::NotLeader,
             ClientError::ShuttingDown => Failure::Stopping,
-            ClientError::Unavailable { .. } if self.view.status().full.is_some() || self.view.space.is_short() => {
-                Failure::NoSpace
-            }
+            ClientError::Unavailable { .. } if self.lacks_space() => Failure::NoSpace,
             ClientError::Unavailable { .. } if self.view.leader().is_none() => Failure::NoLeader,
             _ => Failure::Unavailable,
         });
+    }
+
+    fn lacks_space(&self) -> bool {
+        self.view.status().full.is_some() && self.events.shortage() != FailureKind::Backend
+            || self.view.space.is_short()
     }
 
     /// The event loop, while callers are served.
@@ -416,14 +438,10 @@ impl NodeCore {
     }
 
     fn with_machine<T>(&self, ask: impl FnOnce(&dyn StateMachine) -> Result<T, Error>) -> Result<T> {
-        self.call_machine(ask)?.map_err(|error| match error {
-            Error::Unsupported { what } => Reason::Unsupported { why: what }.into(),
-            Error::Invalid { why } => ClientError::malformed(why),
-            other => ClientError::unavailable(format!("cannot read from the state machine: {other}")),
-        })
+        self.call_machine(ask)?.map_err(read_error)
     }
 
-    /// Calls the state machine for one request. A panic fails only that request.
+    /// Calls a method of the state machine that does not block. A panic fails only that request.
     fn call_machine<T>(&self, call: impl FnOnce(&dyn StateMachine) -> T) -> Result<T> {
         match catch(|| self.machine.ask(call)) {
             Ok(answer) => answer.ok_or_else(|| self.ended()),
@@ -438,8 +456,20 @@ impl NodeCore {
         if self.is_key_value { ClientError::unavailable(why) } else { ClientError::malformed(why) }
     }
 
+    /// Keeps further requests from the state machine, and blocks until the reads in flight have ended.
     pub(crate) fn release_machine(&self) {
         self.machine.release();
+        while !self.reads.is_idle() {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+}
+
+fn read_error(error: Error) -> ClientError {
+    match error {
+        Error::Unsupported { what } => Reason::Unsupported { why: what }.into(),
+        Error::Invalid { why } => ClientError::malformed(why),
+        other => ClientError::unavailable(format!("cannot read from the state machine: {other}")),
     }
 }
 

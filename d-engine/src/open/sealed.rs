@@ -5,28 +5,29 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use d_engine_core::directory::OpenDirectory;
-use d_engine_core::{
-    Direction, Error, KeyRange, KvStore, KvView, MetaStore, Result, Scrubber, Severity, StoreLimits, WriteBatch,
-};
+use d_engine_core::{Direction, Error, KeyRange, KvStore, KvView, Result, Scrubber, Severity, WriteBatch};
 
 use crate::backend::Storage;
 use crate::data_dir::seal;
 use crate::data_dir::stale::{self, KV};
 use crate::snapshots::store::check::{stored, verify};
-use crate::util::fs::{free_bytes, lock, size_on_disk};
+use crate::util::fs::{free_bytes, io_error, lock, replace, size_on_disk};
 
 /// The space that a rebuild is assumed to need in addition to the size of the old data.
 const REBUILD_MARGIN_BYTES: u64 = 64 << 20;
+
+/// A file in `kv` with the ID of the cluster, in hexadecimal. The store records it too, but cannot be trusted to open without a seal.
+const CLUSTER: &str = "CLUSTER";
 
 /// The right to open the data of a directory, and the duty to seal it.
 pub(super) struct Unsealed {
     dir: OpenDirectory,
     /// Holds the log's lock until the seal is written.
-    _meta: Arc<dyn MetaStore>,
+    storage: Storage,
     /// False if `kv` holds files that no seal has covered.
     is_verified: bool,
     /// The store's directory, once the store has been flushed for the last time.
@@ -35,7 +36,7 @@ pub(super) struct Unsealed {
 
 impl Unsealed {
     /// Sets unreliable data aside, and removes the seal, because a store may write while it opens. Blocks.
-    pub(super) fn prepare(dir: &OpenDirectory, storage: &Storage) -> Result<Self> {
+    pub(super) fn prepare(dir: &OpenDirectory, storage: &Storage, repairs: bool) -> Result<Self> {
         let is_verified = dir.within(|root| {
             let kv = root.join(KV);
             // The program may have passed a log that is stored elsewhere, and does not lock this directory.
@@ -44,6 +45,7 @@ impl Unsealed {
             // An empty log can rebuild nothing. If it was lost, the data is the evidence that makes the start fail.
             let has_log = storage.log.last_index() > 0;
             if has_log && !is_reliable {
+                check_cluster(&kv, storage, repairs)?;
                 tracing::info!(
                     "the key-value store was not closed cleanly; rebuilding it from the snapshot and the log"
                 );
@@ -54,13 +56,14 @@ impl Unsealed {
             }
             seal::remove(root).map(|()| is_reliable || has_log)
         })?;
-        Ok(Self { dir: dir.clone(), _meta: Arc::clone(&storage.meta), is_verified, flushed: None })
+        Ok(Self { dir: dir.clone(), storage: storage.clone(), is_verified, flushed: None })
     }
 
     /// Wraps the store that was opened in `kv`, so that dropping it writes the seal.
     pub(super) fn wrap(self, store: Arc<dyn KvStore>, kv: OpenDirectory) -> Result<Arc<dyn KvStore>> {
         let is_suspect = !self.is_verified && !store.scan(KeyRange::ALL, 1, Direction::Forward)?.is_empty();
-        Ok(Arc::new(SealingStore { store, kv, faults: AtomicUsize::new(is_suspect.into()), unsealed: self }))
+        let (faults, is_labelled) = (AtomicUsize::new(is_suspect.into()), AtomicBool::new(false));
+        Ok(Arc::new(SealingStore { store, kv, faults, is_labelled, unsealed: self }))
     }
 }
 
@@ -73,6 +76,34 @@ impl Drop for Unsealed {
             tracing::warn!(%error, "cannot record that the key-value store was closed; the next start rebuilds it");
         }
     }
+}
+
+/// Refuses the data of another cluster, which this log cannot rebuild. A repair keeps it, like damaged data.
+fn check_cluster(kv: &Path, storage: &Storage, repairs: bool) -> Result<()> {
+    let path = kv.join(CLUSTER);
+    let found = match std::fs::read(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        found => String::from_utf8_lossy(&found.map_err(io_error("reading", &path))?).into_owned(),
+    };
+    let other = found.get(..32).and_then(|id| u128::from_str_radix(id, 16).ok()).filter(|id| label(*id) == found);
+    let own = cluster_of(storage)?;
+    let Some(other) = other.filter(|other| ![0, own].contains(other) && own != 0) else { return Ok(()) };
+    let why = format!(
+        "{}: the key-value data belongs to cluster {other:032x}, but the log belongs to cluster {own:032x}; mount the \
+         right volume, or move this directory away to rebuild the data",
+        kv.display()
+    );
+    Err(if repairs { Error::corrupt(why) } else { Error::invalid(why) })
+}
+
+/// Returns 0 if the cluster is not known yet, as during a restore.
+fn cluster_of(storage: &Storage) -> Result<u128> {
+    Ok(storage.meta.load_hard_state()?.and_then(|state| state.identity).map_or(0, |identity| identity.cluster))
+}
+
+/// The ID is written twice, so that damage does not make it another cluster's.
+fn label(cluster: u128) -> String {
+    format!("{cluster:032x}\n").repeat(2)
 }
 
 fn is_intact(dir: &OpenDirectory, root: &Path) -> Result<bool> {
@@ -104,6 +135,7 @@ struct SealingStore {
     kv: OpenDirectory,
     /// The calls that have failed, panicked or found damage, and the writes in progress.
     faults: AtomicUsize,
+    is_labelled: AtomicBool,
     // Declared last, so that the store is closed before it is sealed.
     unsealed: Unsealed,
 }
@@ -116,6 +148,18 @@ impl SealingStore {
             self.faults.fetch_sub(1, Ordering::Relaxed);
         }
         result
+    }
+
+    /// Records the cluster at the first write, by which time the node has checked that the data belongs to it.
+    fn label(&self) {
+        if self.is_labelled.load(Ordering::Relaxed) {
+            return;
+        }
+        let write = |id: u128| self.kv.within(|kv| replace(&kv.join(CLUSTER), &label(id)));
+        match cluster_of(&self.unsealed.storage).and_then(write) {
+            Ok(()) => self.is_labelled.store(true, Ordering::Relaxed),
+            Err(error) => tracing::debug!(%error, "cannot record the cluster of the key-value data; will retry"),
+        }
     }
 
     fn after_read<T>(&self, result: Result<T>) -> Result<T> {
@@ -136,6 +180,8 @@ impl Drop for SealingStore {
 
 #[deny(clippy::missing_trait_methods, reason = "a default method would hide the store's own")]
 impl KvStore for SealingStore {
+    d_engine_core::forward_kv_properties!(store);
+
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         self.after_read(self.store.get(key))
     }
@@ -167,6 +213,7 @@ impl KvStore for SealingStore {
     }
 
     fn write(&self, batch: WriteBatch) -> Result<()> {
+        self.label();
         self.change(|| self.store.write(batch))
     }
 
@@ -175,15 +222,15 @@ impl KvStore for SealingStore {
     }
 
     fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
-        self.change(|| self.store.replace_all(sorted))
+        self.change(|| self.store.replace_all(sorted)).inspect(|()| self.label())
     }
 
     fn replace_all_in_place(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
-        self.change(|| self.store.replace_all_in_place(sorted))
+        self.change(|| self.store.replace_all_in_place(sorted)).inspect(|()| self.label())
     }
 
     fn replace_all_unflushed(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
-        self.change(|| self.store.replace_all_unflushed(sorted))
+        self.change(|| self.store.replace_all_unflushed(sorted)).inspect(|()| self.label())
     }
 
     fn flush(&self) -> Result<()> {
@@ -192,25 +239,5 @@ impl KvStore for SealingStore {
 
     fn reclaim_space(&self, live_bytes: u64, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
         self.change(|| self.store.reclaim_space(live_bytes, is_cancelled))
-    }
-
-    fn memory_bytes(&self) -> Option<u64> {
-        self.store.memory_bytes()
-    }
-
-    fn store_limits(&self) -> StoreLimits {
-        self.store.store_limits()
-    }
-
-    fn never_waits(&self) -> bool {
-        self.store.never_waits()
-    }
-
-    fn copies_short_values(&self) -> bool {
-        self.store.copies_short_values()
-    }
-
-    fn is_volatile(&self) -> bool {
-        self.store.is_volatile()
     }
 }

@@ -241,7 +241,7 @@ impl Parts {
             options
         };
         if !self.has_machine() {
-            let (kv, open) = (dir.join("kv"), |kv: &Path| self.open_data(backend, kv, &options));
+            let (kv, open) = (dir.join("kv"), |kv: &Path| self.open_data(backend, kv, &options, repairs));
             let (data, held) = if repairs {
                 unless_panic(&kv, || open(&kv)).map_err(StartupStep::OpeningKvStore.failed())?
             } else {
@@ -264,13 +264,14 @@ impl Parts {
         backend: AnyBackend,
         kv: &Path,
         options: &BackendOptions,
+        repairs: bool,
     ) -> Result<(Arc<dyn KvStore>, OpenDirectory), Error> {
         crate::data_dir::volume::check_whole(kv)?;
         let open = || open_and_hold(kv, |kv| (backend.open_data)(kv, options));
         // A log that can lose entries is no more reliable than the data.
         let storage = self.storage.as_ref().filter(|it| backend.rebuilds_data_after_crash && it.survives_power_loss);
         let Some((storage, dir)) = storage.zip(self.dir.as_ref()) else { return open() };
-        let unsealed = Unsealed::prepare(dir, storage)?;
+        let unsealed = Unsealed::prepare(dir, storage, repairs)?;
         // Verifying a large store leaves time for a mount.
         dir.check()?;
         let (store, held) = open()?;

@@ -1,4 +1,4 @@
-//! Tells `status` and `doctor` why a node cannot start while it waits for a repair or for disk space.
+//! Tells `status` and `doctor` why a node cannot start while it waits for a repair, for disk space or for its store.
 
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -8,7 +8,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use super::bootstrap_probe::Starting;
-use crate::damage::is_disk_full;
+use crate::damage::{is_backend_failure, is_disk_full};
 use crate::lifecycle::start::{hello, open_listeners};
 use crate::transport::connector::Connector;
 use crate::util::sync::lock;
@@ -22,6 +22,7 @@ pub struct RepairNotice(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
+    has_run: bool,
     /// Unset until the notice is first shown.
     failure: OnceLock<Arc<Mutex<(FailureKind, String)>>>,
     /// Dropping the sender stops the server.
@@ -29,9 +30,24 @@ struct Shared {
 }
 
 impl RepairNotice {
+    /// Creates the notice of a node that has run with this configuration, so that a backend's error is not a mistake in it.
+    pub fn for_restart() -> Self {
+        Self(Arc::new(Shared { has_run: true, ..Shared::default() }))
+    }
+
     /// If waiting can cure `error`, returns the reason for the wait, and serves it unless the port is unavailable.
     pub async fn show(&self, config: &NodeConfig, error: &StartupError) -> Option<String> {
+        let has_run = self.0.has_run;
+        let is_away = match error {
+            StartupError::Storage { source, .. } => source.is_unavailable() || has_run && is_backend_failure(source),
+            // A server may hold the lock of the previous run until it notices the lost connection.
+            StartupError::Locked { .. } => has_run,
+            _ => false,
+        };
         let (kind, why) = match error {
+            _ if is_away => {
+                (FailureKind::Backend, format!("this node will start once its store is available: {error}"))
+            }
             StartupError::RepairPending { .. } => (FailureKind::Damaged, error.to_string()),
             StartupError::Storage { source, .. } if is_disk_full(source) => (
                 FailureKind::DiskFull,

@@ -3,6 +3,7 @@
 //! A node that can start without its repair never waits for it, because the others may need the node for a quorum.
 
 use d_engine_core::{Error, Result, Scrubber};
+use d_engine_kv::checkpoint;
 use tokio::runtime::Handle;
 
 use super::from_peer::Intact;
@@ -12,7 +13,7 @@ use crate::damage::{Damage, Journal, Marker, Method, is_damage, unless_panic};
 use crate::data_dir::quarantine::has_room;
 use crate::error::{StartupStep, blocking};
 use crate::open::Parts;
-use crate::snapshots::store::check::newest_bytes;
+use crate::snapshots::store::check::{newest_bytes, stored};
 use crate::{NodeConfig, StartupError};
 
 /// What a start finds in the stores that a marker concerns.
@@ -38,7 +39,12 @@ impl Repair<'_> {
         } else if damage == Damage::State && !self.has_room().await? {
             "the disk has no room for a second copy of the data".to_owned()
         } else {
-            match self.choose(damage, parts).await {
+            // A checkpoint shares the damaged files, so a usable state makes way only for a peer's snapshot.
+            let has_checkpoint =
+                |dir: &std::path::Path| stored(&dir.join("snapshots")).pop().is_some_and(|it| checkpoint::is_in(&it));
+            let needs_peer = damage == Damage::State && self.on_disk(move |dir, _| Ok(has_checkpoint(dir))).await?;
+            let chosen = if needs_peer { self.copy_from_peer(parts).await } else { self.choose(damage, parts).await };
+            match chosen {
                 Err(error @ (StartupError::RepairPending { .. } | StartupError::Damaged { .. }))
                     if !self.marker.has_begun(dir) =>
                 {
@@ -49,6 +55,16 @@ impl Repair<'_> {
         };
         tracing::warn!(why = self.marker.why, reason, "starting without a repair. Check the disk");
         self.on_disk(|dir, _| Marker::dismiss(dir)).await
+    }
+
+    async fn copy_from_peer(&mut self, parts: &Parts) -> Result<(), StartupError> {
+        let Some(intact) = self.open_intact(parts).await? else { return self.choose(Damage::State, parts).await };
+        self.others.add(intact.peers());
+        crate::data_dir::quarantine::check_limit(self.config, &self.marker)?;
+        match self.fetch_snapshot(&intact, Damage::State).await? {
+            true => Ok(()),
+            false => Err(self.pending("no other member has a suitable snapshot")),
+        }
     }
 
     /// A rebuild that runs out of space has already set the old state aside.

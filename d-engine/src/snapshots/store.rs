@@ -7,11 +7,13 @@
 //! | `building`, `receiving` | unfinished | removed |
 //! | `installing` | received, verified and marked for installation | startup resumes the installation |
 //! | `INDEX-TERM` | a snapshot of this node's state; the newest ones are kept | kept |
+//! | `replaced` | a snapshot that makes way for another one of the same entry | put back if that one is missing |
 //! | `damaged_INDEX_TIME` | a damaged snapshot that was set aside | ignored |
 //!
 //! Consensus decides what to install, send or purge, and when.
 
 pub(crate) mod check;
+mod checkpoints;
 mod files;
 mod place;
 mod receiving;
@@ -24,6 +26,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use d_engine_core::{Error, LogId, Membership, Result, SnapshotChecksum, SnapshotMetadata};
+use d_engine_kv::checkpoint;
 use tokio::sync::oneshot;
 
 use files::DATA;
@@ -39,6 +42,7 @@ const RECEIVING: &str = "receiving";
 const INSTALLING: &str = "installing";
 /// Was `INSTALLING`, and goes.
 const DISCARDED: &str = "discarded";
+const REPLACED: &str = "replaced";
 /// The spare snapshot is removed if it is twice as large as the newest one, and larger by at least this many bytes.
 const SHRUNK_BYTES_MIN: u64 = 16 << 20;
 
@@ -52,6 +56,8 @@ pub(crate) struct SnapshotStore {
     receiving: Mutex<Event>,
     place: Place,
     is_loading: AtomicBool,
+    portable_demands: Arc<()>,
+    is_state_damaged: AtomicBool,
 }
 
 /// See [`SnapshotStore::begin_loading`].
@@ -108,6 +114,16 @@ impl SnapshotStore {
     /// The directory cannot be read, or the snapshot that was being installed is damaged.
     pub(crate) fn open(dir: &Path, kept_max: usize, cluster: u128) -> Result<Self> {
         let (mut shelf, place) = (Shelf::default(), Place::open(dir));
+        let replaced = dir.join(REPLACED);
+        match replaced.is_dir().then(|| files::load(&replaced).map(|record| dir.join(name_of(record.at())))) {
+            Some(Ok(named)) if !named.exists() => {
+                place.rename(&replaced, &named).map_err(io_error("restoring", &named))?
+            }
+            // Its removal was interrupted.
+            Some(Err(Error::Io { source, .. })) if source.kind() == std::io::ErrorKind::NotFound => {}
+            Some(Err(error)) => return Err(error),
+            Some(Ok(_)) | None => {}
+        }
         let entries = match fs::read_dir(dir) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
             entries => entries
@@ -116,7 +132,7 @@ impl SnapshotStore {
         };
         for path in entries {
             match path.file_name().and_then(|name| name.to_str()) {
-                Some(BUILDING | RECEIVING | DISCARDED) => place.remove(&path)?,
+                Some(BUILDING | RECEIVING | DISCARDED | REPLACED) => place.remove(&path)?,
                 Some(INSTALLING) => match files::load(&path)? {
                     // Without a cluster, the start discards the snapshot.
                     record if cluster == 0 || record.metadata.cluster == cluster => {
@@ -140,13 +156,25 @@ impl SnapshotStore {
             receiving: Mutex::default(),
             place,
             is_loading: AtomicBool::new(false),
+            portable_demands: Arc::default(),
+            is_state_damaged: false.into(),
         })
     }
 
     /// An empty store that goes with the node.
     pub(crate) fn temporary(dir: PathBuf, kept_max: usize) -> Self {
         let ((shelf, receiving, is_loading), place) = (Default::default(), Place::temporary(&dir));
-        Self { dir, is_temporary: true, kept_max, shelf, receiving, place, is_loading }
+        Self {
+            dir,
+            is_temporary: true,
+            kept_max,
+            shelf,
+            receiving,
+            place,
+            is_loading,
+            is_state_damaged: false.into(),
+            portable_demands: Arc::default(),
+        }
     }
 
     // Poisoned locks are used on: what is under them is consistent wherever their holders could panic.
@@ -169,13 +197,15 @@ impl SnapshotStore {
     }
 
     /// The newest snapshot and its file, which stays readable although the snapshot is removed meanwhile. `None` also as long
-    /// as a damaged one has not been replaced: a replica that got an older one would need another right after it.
+    /// as a damaged one has not been replaced: a replica that got an older one would need another right after it. A checkpoint has
+    /// no such file.
     pub(crate) fn open_newest(&self) -> Result<Option<(Arc<Record>, File)>> {
         let shelf = self.shelf();
         if !shelf.damaged.is_empty() {
             return Ok(None);
         }
-        let Some(record) = shelf.kept.last().cloned() else { return Ok(None) };
+        let portable = shelf.kept.last().filter(|record| !checkpoint::is_in(&self.dir_of(record.at())));
+        let Some(record) = portable.cloned() else { return Ok(None) };
         let path = self.dir_of(record.at()).join(DATA);
         let file = self.place.with(&path, |path| File::open(path).map_err(io_error("opening", path)))?;
         Ok(Some((record, file)))
@@ -211,7 +241,7 @@ impl SnapshotStore {
     }
 
     fn dir_of(&self, at: LogId) -> PathBuf {
-        self.dir.join(format!("{:020}-{}", at.index, at.term))
+        self.dir.join(name_of(at))
     }
 
     /// An empty directory for the state machine to write a snapshot into.
@@ -264,6 +294,8 @@ impl SnapshotStore {
             .with(&dir, |dir| files::save_index(dir, configuration.index).and_then(|()| files::save(dir, &record)))?;
         let old = self.keep(&mut self.shelf(), &dir, Arc::new(record))?;
         self.remove_old(old);
+        // If this fails, the next replacement or start removes it.
+        let _ = self.place.remove(&self.dir.join(REPLACED));
         Ok(())
     }
 
@@ -291,14 +323,25 @@ impl SnapshotStore {
         if shelf.damaged.iter().any(|damaged| damaged.at() == record.at()) {
             self.set_aside(record.at());
         }
-        self.place.remove(&named)?;
-        self.place.rename(dir, &named).map_err(io_error("naming", dir))?;
+        // The log may be purged up to this entry, so one of its snapshots must exist at all times.
+        let (replaced, is_replacement) = (self.dir.join(REPLACED), named.exists());
+        if is_replacement {
+            self.place.remove(&replaced)?;
+            self.place.rename(&named, &replaced).map_err(io_error("replacing", &named))?;
+        }
+        if let Err(error) = self.place.rename(dir, &named) {
+            // If this fails too, the next start does it.
+            let _ = is_replacement.then(|| self.place.rename(&replaced, &named));
+            return Err(io_error("naming", dir)(error));
+        }
         self.place.sync()?;
         shelf.damaged.drain(..).filter(|other| other.at() != record.at()).for_each(|other| self.set_aside(other.at()));
         shelf.kept.retain(|other| other.at() != record.at());
         shelf.kept.push(record);
         shelf.kept.sort_by_key(|record| record.at().index);
-        let surplus = shelf.kept.len().saturating_sub(self.kept_max.max(1));
+        // An older checkpoint is no independent copy, and would keep the files alive that compactions have replaced.
+        let has_checkpoint = shelf.kept.iter().any(|record| checkpoint::is_in(&self.dir_of(record.at())));
+        let surplus = shelf.kept.len().saturating_sub(if has_checkpoint { 1 } else { self.kept_max.max(1) });
         let mut old: Vec<_> = shelf.kept.drain(..surplus).collect();
         // A single spare must not keep deleted data on an idle node's disk. An operator who keeps more snapshots wants the old ones.
         if let [spare, newest] = &shelf.kept[..]
@@ -311,8 +354,8 @@ impl SnapshotStore {
     }
 
     fn remove_old(&self, old: Vec<Arc<Record>>) {
-        for record in old {
-            if let Err(error) = self.place.remove(&self.dir_of(record.at())) {
+        for dir in old.iter().map(|record| self.dir_of(record.at())) {
+            if let Err(error) = self.place.remove(&dir) {
                 tracing::warn!(%error, "failed to remove an old snapshot");
             }
         }
@@ -488,6 +531,10 @@ impl Marked {
             let _ = receipt.send(has_state);
         }
     }
+}
+
+fn name_of(at: LogId) -> String {
+    format!("{:020}-{}", at.index, at.term)
 }
 
 /// A kept snapshot; `None`, and a word about it, for what cannot be one of this node's.

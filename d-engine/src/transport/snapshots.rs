@@ -67,6 +67,7 @@ impl Sending {
         if let Some(time) = not_before {
             tokio::time::sleep_until(time).await;
         }
+        let _portable = self.store.demand_portable();
         let mut result = self.send().await;
         if matches!(&result, Err(NotSent { is_file_suspect: true, .. })) && self.has_repaired().await {
             result = self.send().await;
@@ -87,11 +88,12 @@ impl Sending {
         }
     }
 
-    /// Makes another snapshot if the newest one is damaged or missing; true if that has helped.
+    /// Makes another snapshot if the newest one is damaged, missing or a checkpoint; true if that has helped.
     async fn has_repaired(&self) -> bool {
         let store = Arc::clone(&self.store);
         // What cannot be read now for want of something may be sound.
-        let is_sound = blocking(move || store.check_newest().map_err(|error| error.to_string())).await.unwrap_or(true);
+        let check = move || Ok(!store.has_checkpoint() && store.check_newest().map_err(|error| error.to_string())?);
+        let is_sound = blocking(check).await.unwrap_or(true);
         if is_sound {
             return false;
         }

@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use tokio::runtime::Handle;
 use tokio::task::JoinError;
 
 /// The interval between checks of whether a thread has exited.
@@ -20,13 +21,15 @@ fn message(panic: &(dyn Any + Send)) -> String {
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "unknown".to_owned())
 }
 
-/// Starts a thread. If `run` panics, `on_panic` gets the reason.
+/// Starts a thread within the caller's runtime, so that a store can use `Handle::current`. If `run` panics, `on_panic` gets the reason.
 pub(crate) fn spawn(
     name: String,
     run: impl FnOnce() + Send + 'static,
     on_panic: impl FnOnce(String) + Send + 'static,
 ) -> std::io::Result<JoinHandle<()>> {
+    let runtime = Handle::try_current().ok();
     std::thread::Builder::new().name(name.clone()).spawn(move || {
+        let _within = runtime.as_ref().map(Handle::enter);
         if let Err(what) = catch(run) {
             tracing::error!(thread = name, what, "a node thread panicked");
             on_panic(format!("its thread {name} panicked: {what}"));

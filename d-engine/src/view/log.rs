@@ -63,6 +63,11 @@ impl SharedLog {
         self.store.with(&self.applied(), |log, _| log.purged().index)
     }
 
+    /// Returns the log's own metrics. Blocks.
+    pub(crate) fn metrics(&self) -> Vec<d_engine_core::StoreMetric> {
+        self.store.with(&self.applied(), |log, _| log.store_metrics()).unwrap_or_default()
+    }
+
     /// Calls [`LogStore::read_limited`] on the blocking pool. Returns `None` if the node has stopped.
     pub(crate) async fn read(&self, range: RangeInclusive<u64>, max_bytes: usize) -> Option<Result<Vec<Entry>, Error>> {
         let runtime = self.store.with(&self.applied(), |_, runtime| runtime.clone())?;

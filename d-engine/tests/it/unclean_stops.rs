@@ -19,7 +19,7 @@ fn on<B: Backend>(dir: &Path) -> NodeBuilder {
     builder(NodeConfig::for_dir(dir)).backend::<B>()
 }
 
-/// sled stores a value of this size in a file of its own.
+/// sled stores a value of this size in chunks.
 fn value(key: usize) -> Vec<u8> {
     vec![b'a' + key as u8; if key == 0 { 600_000 } else { 100 }]
 }
@@ -311,4 +311,17 @@ async fn an_outdated_checkpoint_is_neither_loaded_nor_rewritten_at_startup() {
     assert!(fs::read(&checkpoint).unwrap() == outdated);
     node.shutdown().await.unwrap();
     assert!(fs::read(&checkpoint).unwrap() != outdated);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_unsealed_data_of_another_cluster_is_refused_and_kept() {
+    let (ours, theirs) = tokio::join!(stopped::<Sled>(), stopped::<Sled>());
+    let (kv, origin) = (ours.path().join("kv"), theirs.path().join("kv"));
+    unseal(ours.path());
+    fs::remove_dir_all(&kv).and_then(|()| fs::rename(&origin, &kv)).unwrap();
+    let error = on::<Sled>(ours.path()).start().await.unwrap_err().to_string();
+    assert!(error.contains("the key-value data belongs to cluster"), "{error}");
+    fs::rename(&kv, &origin).unwrap();
+    assert!(is_sealed(theirs.path()).unwrap());
+    assert_eq!(keys_in::<Sled>(ours.path()).await, KEYS);
 }

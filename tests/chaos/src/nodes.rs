@@ -35,6 +35,14 @@ const UPKEEP: &[&str] = &[
 /// In addition where the contents of snapshots are under test: an empty replica soon needs one.
 const SNAPSHOTS_FOR_ALL: &[&str] = &["snapshot.entries=1000", "snapshot.max_entries_behind=500"];
 
+/// Returns the flags of `serve` for an engine, whose name may end with `+checkpoints`.
+pub(crate) fn engine_flags(engine: &str) -> Vec<String> {
+    match engine.strip_suffix("+checkpoints") {
+        Some(engine) => vec![format!("--engine={engine}"), "--set=snapshot.checkpoints=true".to_owned()],
+        None => vec![format!("--engine={engine}")],
+    }
+}
+
 /// Loopback as a number, and as a name that every machine resolves.
 pub(crate) const LOOPBACK_IP: &str = "127.0.0.1";
 pub(crate) const LOOPBACK_NAME: &str = "localhost";
@@ -229,7 +237,7 @@ impl Nodes {
         if let Some(address) = self.etcd.get(&id) {
             command.args(["--etcd-listen", address]);
         }
-        command.args(self.engine.iter().flat_map(|engine| ["--engine", engine]));
+        command.args(self.engine.iter().flat_map(|engine| engine_flags(engine)));
         // While a legacy node is a member, every replica runs the commands.
         command.envs(
             self.bank_versions.get(&id).filter(|_| self.legacy.is_none()).map(|_| ("BANK_BUILD", id.to_string())),

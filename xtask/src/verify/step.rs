@@ -28,6 +28,8 @@ pub(super) enum Lane {
     Rocksdb,
     /// Continuous backup, also against an S3 server on loopback; requires SeaweedFS
     Backup,
+    /// The PostgreSQL example, with the laws and server crashes; requires PostgreSQL
+    Postgres,
     /// Every operating accident and a quarter of the pairs, on each disk backend in turn; requires the tools of `rocksdb`
     Accidents,
     /// Long simulations, chaos, bad traffic, fuzzing and upgrades; requires a C++ compiler, libclang and the git history

@@ -5,7 +5,7 @@
 use std::process::Command;
 
 use super::step::Lane::{
-    Accidents, Backup, Clients, Everyday, Laws, Macos, Manual, Msrv, Packages, Rocksdb, Soak, Timed, Windows,
+    Accidents, Backup, Clients, Everyday, Laws, Macos, Manual, Msrv, Packages, Postgres, Rocksdb, Soak, Timed, Windows,
 };
 use super::step::Work::{Cargo, Programs, Tests, Xtask};
 use super::step::{Lane, Step, Tool, Work};
@@ -408,7 +408,7 @@ pub(super) const STEPS: &[Step] = &[
         Backup,
         "backup-binary",
         "the binary with continuous backup; the programs and backups of the released versions",
-        Tests(concat!(backup!(), released_backup!(), "--test=backup --test=v0_3_1_backup")),
+        Tests(concat!(backup!(), released_backup!(), "--test=backup --test=v0_3_1_backup --test=v0_3_2_backup")),
     ),
     step(
         Backup,
@@ -434,8 +434,8 @@ pub(super) const STEPS: &[Step] = &[
     step(
         Backup,
         "backup-lints",
-        "clippy finds nothing in continuous backup",
-        Cargo(concat!("clippy", backup!(), released_backup!(), "--all-targets -- -D warnings")),
+        "clippy finds nothing in continuous backup and the PostgreSQL example",
+        Cargo(concat!("clippy", backup!(), released_backup!(), "-p postgres-cluster --all-targets -- -D warnings")),
     )
     .with(CLIPPY),
     step(
@@ -444,6 +444,13 @@ pub(super) const STEPS: &[Step] = &[
         "its rustdoc builds without warnings",
         Cargo(concat!("doc", backup!(), "--no-deps --lib --example=demo --config=build.rustdocflags=['-Dwarnings']")),
     ),
+    step(
+        Postgres,
+        "postgres",
+        "the laws on PostgreSQL, and a cluster under server crashes",
+        Tests("--locked -p unify-features -p postgres-cluster --features=postgres-cluster/backup"),
+    )
+    .with(POSTGRES),
     // These steps come last, because they replace the binary with one that includes RocksDB.
     step(
         Rocksdb,
@@ -459,7 +466,7 @@ pub(super) const STEPS: &[Step] = &[
         Cargo(concat!(
             "clippy",
             rocksdb!(),
-            "-p storage-bench --features=storage-bench/rocksdb --all-targets -- -D warnings"
+            "-p storage-bench -p cluster-bench --features=storage-bench/rocksdb,cluster-bench/rocksdb --all-targets -- -D warnings"
         )),
     )
     .with(CLIPPY),
@@ -473,7 +480,7 @@ pub(super) const STEPS: &[Step] = &[
         Rocksdb,
         "rocksdb-nodes",
         "whole nodes and the binary on RocksDB",
-        Tests(concat!(rocksdb!(), "--test=it -- backends:: engines:: full_disks:: log:: released_data:: volumes::")),
+        Tests(concat!(rocksdb!(), "--test=it -- backends:: checkpoints:: engines:: full_disks:: log:: released_data:: volumes::")),
     ),
     on_rocksdb(Rocksdb, "rocksdb-doctests", "doctests with the RocksDB feature", Tests(concat!(rocksdb!(), "--doc"))),
     on_rocksdb(
@@ -517,8 +524,14 @@ pub(super) const STEPS: &[Step] = &[
     on_rocksdb(
         Soak,
         "accidents-engines",
-        "the sample of operating accidents on RocksDB, redb and sled",
-        Programs(&["chaos --json --accidents=sample --engine=rocksdb,redb,sled"]),
+        "the sample of operating accidents on RocksDB with and without checkpoints, redb and sled",
+        Programs(&["chaos --json --accidents=sample --engine=rocksdb,rocksdb+checkpoints,redb,sled"]),
+    ),
+    on_rocksdb(
+        Soak,
+        "footprint",
+        "disk and memory use follow the data on every backend",
+        Tests(concat!(rocksdb!(), "--test=it -- --ignored footprint::")),
     ),
     accidents!(1),
     accidents!(2),
@@ -559,6 +572,10 @@ const GO: Tool = Tool { name: "Debian's packages of Go and gRPC", is_present: ||
 const ETCD: Tool = Tool { name: "etcd, the test suites and user namespaces", is_present: etcd::is_ready };
 const KUBERNETES: Tool = Tool { name: "Kubernetes' control plane", is_present: interop::has_kubernetes };
 const PATRONI: Tool = Tool { name: "Patroni and PostgreSQL", is_present: interop::has_patroni };
+const POSTGRES: Tool = Tool {
+    name: "PostgreSQL",
+    is_present: || std::path::Path::new("/usr/lib/postgresql").exists() || succeeds(Command::new("pg_ctl").arg("-V")),
+};
 const CHROMIUM: Tool = Tool { name: "Chromium", is_present: || succeeds(Command::new("chromium").arg("--version")) };
 const BALANCERS: Tool = Tool { name: "HAProxy and nginx", is_present: || has_server("haproxy") && has_server("nginx") };
 const SEAWEEDFS: Tool = Tool { name: "SeaweedFS", is_present: has_seaweedfs };

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 
 use super::{KvStoreBuilder, fresh};
-use crate::kv_store_test::reference::{Store, histories, races, reclaim, sizes};
+use crate::kv_store_test::reference::{Store, checkpoints, histories, races, reclaim, sizes};
 use crate::model::{Checked, Place};
 use crate::reopen::open_again;
 use crate::suite::law::{LawResult, Why};
@@ -26,6 +26,11 @@ pub async fn concurrent_calls_match_the_model<B: KvStoreBuilder>(builder: &B) ->
 /// After a large deletion, `reclaim_space` keeps the contents, open views and concurrent writes, whether or not it is cancelled.
 pub async fn reclaiming_space_changes_nothing<B: KvStoreBuilder>(builder: &B) -> LawResult {
     reclaim::check(builder).await
+}
+
+/// If the store has checkpoints, each one keeps its contents after it has been moved, and after the store has changed or is gone.
+pub async fn a_checkpoint_keeps_its_contents<B: KvStoreBuilder>(builder: &B) -> LawResult {
+    checkpoints::check(builder).await
 }
 
 #[async_trait]

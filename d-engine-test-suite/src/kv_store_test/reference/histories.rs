@@ -84,6 +84,7 @@ impl Model for Histories<'_> {
                     let mut probe = Probe::new(random.bool());
                     let scrubbed = store.0.scrub(&mut probe);
                     probe.judge("scrub()", scrubbed)?;
+                    crate::model::metrics::check(&store.0.store_metrics())?;
                     calls.push("reclaim_space(0)".into());
                     WHY.ok("reclaim_space(0)", store.0.reclaim_space(0, &|| false))?;
                 }

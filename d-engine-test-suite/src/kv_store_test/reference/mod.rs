@@ -1,5 +1,6 @@
 //! The reference model of a key-value store: compares every kind of read with an ordered map.
 
+pub(super) mod checkpoints;
 pub(super) mod histories;
 pub(super) mod races;
 pub(super) mod reclaim;

@@ -65,6 +65,7 @@ impl Engine {
         let mut summary = LogSummary::new(state.log.purged);
         why.ok("building the expected summary", state.log.entries.iter().try_for_each(|entry| summary.push(entry)))?;
         why.equal("summary()", why.ok("summary()", self.log.summary().await)?, summary)?;
+        crate::model::metrics::check(&self.log.store_metrics())?;
         let (has_entries, bytes) = (!state.log.entries.is_empty(), self.log.disk_bytes(0..=u64::MAX));
         let is_plausible = bytes.is_none_or(|bytes| (bytes > 0) == has_entries);
         why.holds("disk_bytes() is 0 exactly if the log is empty", is_plausible, bytes.show())?;

@@ -64,7 +64,7 @@ static QUOTA_EXCEEDED: Metric = Metric::count(
 );
 static WRITES_WAIT: Metric = Metric::count(
     "d_engine_storage_writes_wait",
-    "1 if writes are blocked because the node is out of disk space, file descriptors or memory, otherwise 0",
+    "1 if writes are blocked by an unavailable store or a lack of disk space, file descriptors or memory, otherwise 0",
 );
 
 /// Where the metrics of a node go, and what of them was counted elsewhere.

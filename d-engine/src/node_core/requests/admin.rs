@@ -170,7 +170,7 @@ impl NodeCore {
         if let Some(why) = self.names.objection(self.id(), &names, node) {
             return Err(Reason::Unsupported { why }.into());
         }
-        self.check_newcomer_app(node, app)?;
+        self.check_newcomer_app(node, app).await?;
         let member = status.membership.member(node).filter(|_| leaving != Some(node));
         match member {
             Some(member) if member.incarnation != found.incarnation => {

@@ -174,9 +174,9 @@ impl NodeCore {
         self.view.leader() == Some(self.id())
     }
 
-    pub(crate) fn local_status(&self, app: &App) -> Result<AppStatus> {
+    pub(crate) async fn local_status(&self, app: &App) -> Result<AppStatus> {
         self.check_loaded()?;
-        match unless_rejected(self.answer(&KvQuery::AppStatus { app: app.name.clone() })?)? {
+        match unless_rejected(self.answer(&KvQuery::AppStatus { app: app.name.clone() }).await?)? {
             (_, KvAnswer::AppStatus(status)) => Ok(status),
             _ => Err(another_answer()),
         }

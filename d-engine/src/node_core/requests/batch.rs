@@ -43,8 +43,12 @@ impl NodeCore {
         let queries = &queries[..queries.iter().take_while(|query| self.app_query_in(query).is_none()).count()];
         let permit = self.admit_together(Kind::Other, queries).filter(|_| !queries.is_empty());
         let Some(_permit) = permit else { return Vec::new() };
+        let deadline = (!self.never_waits).then(|| self.deadline());
         if let Err(error) = self.confirm_read(false).await {
             return vec![Err(error); queries.len()];
+        }
+        if let Some(deadline) = deadline {
+            return Box::pin(self.read_all_on_pool(queries, bytes_max, deadline)).await;
         }
         // Each read counts as a step of the task, so that other tasks get their turn. Before the first: no answer waits meanwhile.
         for _ in queries {

@@ -32,15 +32,27 @@ impl Drop for Reservation<'_> {
 }
 
 impl NodeCore {
-    /// Fails with `QuotaExceeded` if the command's copies do not fit, or `Busy` if they do not fit together with those in flight.
-    pub(crate) fn reserve_copies(&self, command: &Bytes) -> Result<Option<Reservation<'_>>> {
-        let copies = &self.quotas.copies;
-        if !copies.are_possible.load(Ordering::Relaxed) || EncodedPut::of(command).is_some() {
-            return Ok(None);
+    /// Returns the decoded command if it may copy values, and there is a quota.
+    pub(crate) fn copying(&self, command: &Bytes) -> Option<Box<KvCommand>> {
+        if !self.quotas.copies.are_possible.load(Ordering::Relaxed) || EncodedPut::of(command).is_some() {
+            return None;
         }
-        let bytes = match KvRequest::decode_bytes(command.clone()).map(|request| request.command) {
-            Ok(KvCommand::PutWith(put)) => self.copied_by_put(&put),
-            Ok(KvCommand::Txn(txn)) => self.copied_by_txn(&txn),
+        let command = KvRequest::decode_bytes(command.clone()).ok()?.command;
+        let copies = match &command {
+            KvCommand::PutWith(put) => put.value.is_none(),
+            KvCommand::Txn(txn) => keeps_values(txn),
+            _ => false,
+        };
+        (copies && self.leads() && self.quota().is_some()).then(|| Box::new(command))
+    }
+
+    /// Fails with `QuotaExceeded` if the command's copies do not fit, or `Busy` if they do not fit together with those in flight. The
+    /// caller holds the reservation until the command is applied.
+    pub(crate) async fn reserve_copies(&self, command: Box<KvCommand>) -> Result<Option<Reservation<'_>>> {
+        let copies = &self.quotas.copies;
+        let bytes = match &*command {
+            KvCommand::PutWith(put) => self.copied_by_put(put).await?,
+            KvCommand::Txn(txn) => self.copied_by_txn(txn).await?,
             _ => 0,
         };
         let Some(quota) = (bytes > 0).then(|| self.quota()).flatten() else { return Ok(None) };
@@ -60,22 +72,32 @@ impl NodeCore {
         }
     }
 
-    fn copied_by_txn(&self, txn: &KvTxn) -> u64 {
-        let copied = |op: &KvOp| match op {
-            KvOp::Put(put) => self.copied_by_put(put),
-            KvOp::Txn(txn) => self.copied_by_txn(txn),
-            _ => 0,
-        };
-        u64::max(txn.then.iter().map(copied).sum(), txn.otherwise.iter().map(copied).sum())
+    async fn copied_by_txn(&self, txn: &KvTxn) -> Result<u64> {
+        let mut copied = [0, 0];
+        for (bytes, branch) in copied.iter_mut().zip([&txn.then, &txn.otherwise]) {
+            for op in branch {
+                *bytes += match op {
+                    KvOp::Put(put) if put.value.is_none() => self.copied_by_put(put).await?,
+                    KvOp::Txn(txn) => Box::pin(self.copied_by_txn(txn)).await?,
+                    _ => 0,
+                };
+            }
+        }
+        Ok(copied[0].max(copied[1]))
     }
 
-    fn copied_by_put(&self, put: &KvPut) -> u64 {
-        if put.value.is_some() {
-            return 0;
-        }
-        match self.answer(&KvQuery::Get { key: put.key.clone() }) {
-            Ok((_, KvAnswer::Get { record: Some(record), .. })) => record.value.len() as u64,
-            _ => 0,
+    async fn copied_by_put(&self, put: &KvPut) -> Result<u64> {
+        match self.answer(&KvQuery::Get { key: put.key.clone() }).await? {
+            (_, KvAnswer::Get { record: Some(record), .. }) => Ok(record.value.len() as u64),
+            _ => Ok(0),
         }
     }
+}
+
+fn keeps_values(txn: &KvTxn) -> bool {
+    txn.then.iter().chain(&txn.otherwise).any(|op| match op {
+        KvOp::Put(put) => put.value.is_none(),
+        KvOp::Txn(txn) => keeps_values(txn),
+        _ => false,
+    })
 }

@@ -7,14 +7,15 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use d_engine_api::admission::{Forward, WriteRules, check_write};
 use d_engine_api::{
-    ClientError, KvCalls, ReadMode, Reason, Reply, Result, WatchStream, answer_of, outcome_of, revision_query,
-    watch_begun, watch_queue_with_progress, watch_within,
+    ClientError, KvCalls, ReadMode, Reason, Reply, Result, WatchStream, answer_of, outcome_of, watch_begun,
+    watch_queue_with_progress, watch_within,
 };
 use d_engine_core::command::{AccessControl, AppCaller, KvWatch};
 use d_engine_core::{Error, KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, LogId, Member, WatchSink};
 use tokio::time::Instant;
 
-use crate::apply::machine::answers_key_value_queries;
+use crate::apply::machine::{answers_key_value_queries, probe};
+use crate::apply::read_pool::Job;
 use crate::node_core::{NodeCore, RETRY_INTERVAL};
 
 #[async_trait]
@@ -30,11 +31,11 @@ impl KvCalls for NodeCore {
     }
 
     fn ask_at_once(&self, query: &KvQuery, mode: ReadMode) -> Option<Result<(LogId, KvAnswer)>> {
-        let is_fresh = self.is_fresh(mode) && !matches!(query, KvQuery::App { .. });
+        let is_fresh = self.never_waits && self.is_fresh(mode) && !matches!(query, KvQuery::App { .. });
         is_fresh.then(|| {
             self.check_key_value()?;
             self.machine.count_read(mode);
-            self.answer(query)
+            self.answer_inline(query)
         })
     }
 
@@ -162,6 +163,7 @@ impl NodeCore {
 
     /// Asks the built-in machine, in plain types if it can.
     pub(crate) async fn ask_typed(&self, query: KvQuery, mode: ReadMode) -> Result<(LogId, KvAnswer)> {
+        let deadline = (!self.never_waits).then(|| self.deadline());
         // These describe the node's own copy, so they are true even for an empty one.
         if mode == ReadMode::Local && matches!(query, KvQuery::History | KvQuery::Digest | KvQuery::Advertised { .. }) {
             self.wait_until_loaded().await?;
@@ -169,7 +171,11 @@ impl NodeCore {
         } else {
             self.make_fresh(query.encoded_len(), mode).await?;
         }
-        if matches!(query, KvQuery::App { .. }) { self.ask_app(query).await } else { self.answer(&query) }
+        match deadline {
+            _ if matches!(query, KvQuery::App { .. }) => self.ask_app(query).await,
+            Some(deadline) => Box::pin(self.answer_on_pool(query, deadline)).await,
+            None => self.answer_inline(&query),
+        }
     }
 
     /// Asks the leader's machine, linearizably; this node's own if no other leader answers.
@@ -183,12 +189,17 @@ impl NodeCore {
         self.ask_typed(query, ReadMode::Linearizable).await
     }
 
-    /// Asks this node's own machine as it is.
-    pub(crate) fn answer(&self, query: &KvQuery) -> Result<(LogId, KvAnswer)> {
-        match self.with_machine(|machine| machine.answer(query))? {
-            Some((answer, at)) => Ok((at, answer)),
-            None => answer_of(self.read_here(query.encode())?),
+    /// Queries this node's present state.
+    pub(crate) async fn answer(&self, query: &KvQuery) -> Result<(LogId, KvAnswer)> {
+        match self.never_waits {
+            true => self.answer_inline(query),
+            false => Box::pin(self.answer_on_pool(query.clone(), self.deadline())).await,
         }
+    }
+
+    /// Like [`answer`](Self::answer), on this thread. The state machine must never wait.
+    fn answer_inline(&self, query: &KvQuery) -> Result<(LogId, KvAnswer)> {
+        self.call_machine(|machine| super::blocking_reads::answer(machine, query))?
     }
 
     /// A watch on this node's own machine.
@@ -233,8 +244,9 @@ impl NodeCore {
 
     /// Fails if the node is cut off and has no past changes for the watch either.
     fn check_delivers(&self, watch: &KvWatch) -> Result<()> {
-        self.availability.check_progress().or_else(|cut_off| match self.answer(&revision_query()) {
-            Ok((_, KvAnswer::Get { revision, .. })) if (1..=revision).contains(&watch.from_revision) => Ok(()),
+        let counts = || self.machine.ask(|machine| machine.key_value_counts()).flatten();
+        self.availability.check_progress().or_else(|cut_off| match counts() {
+            Some(counts) if (1..=counts.revision).contains(&watch.from_revision) => Ok(()),
             _ => Err(cut_off),
         })
     }
@@ -289,6 +301,15 @@ impl NodeCore {
     pub(crate) fn check_key_value(&self) -> Result<()> {
         let speaks = match self.speaks_key_value.get() {
             Some(speaks) => *speaks,
+            None if !self.never_waits => {
+                // Until this probe has returned, the result of the one at startup counts.
+                let speaks = Arc::clone(&self.speaks_key_value);
+                let probe: Job = Box::new(move |machine| {
+                    _ = speaks.get().is_none().then(|| probe(machine).map(|it| speaks.set(it)))
+                });
+                self.reads.submit([probe])?;
+                false
+            }
             None => {
                 let speaks = self.call_machine(answers_key_value_queries)?;
                 *self.speaks_key_value.get_or_init(|| speaks)

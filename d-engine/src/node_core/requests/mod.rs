@@ -5,6 +5,7 @@ pub(super) mod admin;
 pub(super) mod app;
 pub(super) mod availability;
 pub(super) mod batch;
+mod blocking_reads;
 pub(super) mod committed;
 pub(super) mod history_reservation;
 pub(super) mod key_value;

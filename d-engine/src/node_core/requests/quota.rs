@@ -17,7 +17,7 @@ use d_engine_raft::NodeId;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use super::history_reservation::{Copies, Reservation};
+use super::history_reservation::Copies;
 use crate::NodeConfig;
 use crate::host::memory;
 use crate::node_core::NodeCore;
@@ -66,18 +66,17 @@ impl Quotas {
 }
 
 impl NodeCore {
-    /// Rejects a command that adds data if this node is the leader and the quota is exceeded. The caller holds the reservation
-    /// until the command is applied.
-    pub(crate) fn check_quota(&self, command: &Bytes) -> Result<Option<Reservation<'_>>> {
+    /// Rejects a command that adds data if this node is the leader and the quota is exceeded.
+    pub(crate) fn check_quota(&self, command: &Bytes) -> Result<()> {
         // A follower redirects the caller instead: it may not have applied the delete that made room.
         if self.view.leader() != Some(self.id()) {
-            return Ok(None);
+            return Ok(());
         }
-        let Some(quota) = self.exceeded_quota(command.len()) else { return self.reserve_copies(command) };
+        let Some(quota) = self.exceeded_quota(command.len()) else { return Ok(()) };
         let is_rejected = |request| adds_data(&request) || quota.is_memory_short && stores_records(&request);
         match KvRequest::decode_bytes(command.clone()).is_ok_and(is_rejected) {
             true => Err(Reason::from(quota).into()),
-            false => Ok(None),
+            false => Ok(()),
         }
     }
 

@@ -96,7 +96,11 @@ impl NodeService for Service {
     }
 
     fn never_waits(&self) -> bool {
-        self.node().is_ok_and(|node| node.machine.ask(|machine| machine.never_waits()) == Some(true))
+        true
+    }
+
+    fn background_read_timeout(&self) -> Option<std::time::Duration> {
+        self.node().ok().filter(|node| !node.never_waits).map(|node| node.config.request_timeout())
     }
 
     fn has_caught_up(&self) -> bool {

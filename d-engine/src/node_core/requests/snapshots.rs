@@ -45,6 +45,7 @@ impl NodeCore {
             self.propose_until(nothing, Forward::ToLeader, self.deadline()).await?;
             self.confirm_read(false).await?;
         }
+        let _portable = self.snapshots.demand_portable();
         let before = self.snapshots.newest().map(|record| record.at());
         // One that was there already may have been damaged since.
         if before == Some(self.snapshot().await?) && !self.has_sound_snapshot().await? {

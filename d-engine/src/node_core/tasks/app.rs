@@ -30,7 +30,7 @@ pub(super) async fn install_app(node: Weak<NodeCore>) {
     loop {
         let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
         let Some(app) = &node.app else { return };
-        if !app.is_installed() && node.local_status(app).is_ok_and(|status| status.active_version > 0) {
+        if !app.is_installed() && node.local_status(app).await.is_ok_and(|status| status.active_version > 0) {
             app.is_installed.store(true, Ordering::Relaxed);
         }
         // After this snapshot, no restart or recovery has to run the code of that version on old entries.
@@ -105,7 +105,7 @@ impl NodeCore {
 
     /// Proposes `commands` times to fire timers if one is due, and returns how many have fired.
     async fn fire_due(&self, app: &App, commands: usize) -> Result<usize> {
-        if self.local_status(app)?.next_timer_ms.is_none_or(|at_ms| at_ms > self.wall_ms()) {
+        if self.local_status(app).await?.next_timer_ms.is_none_or(|at_ms| at_ms > self.wall_ms()) {
             return Ok(0);
         }
         let command = KvCommand::AppFire { stamp: Stamp::default(), app: app.name.clone() }.encode();

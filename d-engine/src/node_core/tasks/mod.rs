@@ -144,6 +144,7 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
     }
 
     node.spawn(sampling::report_regularly(weak()));
+    node.spawn(sampling::report_stores(weak()));
     if stores.is_some() {
         node.spawn(sampling::measure_storage(weak()));
     }

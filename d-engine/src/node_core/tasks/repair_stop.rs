@@ -12,6 +12,7 @@ use super::checks::is_majority;
 use crate::damage::{Damage, Marker, REREAD_INTERVAL, space_advice};
 use crate::data_dir::quarantine::{check_limit, has_room};
 use crate::node_core::NodeCore;
+use crate::snapshots::store::check::newest_bytes;
 use crate::util::threads::spawn_blocking;
 
 /// The longest time until damage that was left unrepaired is read again.
@@ -38,7 +39,10 @@ enum Obstacle {
 impl NodeCore {
     /// Stops the node for the repair of `damage`, unless that would do harm. Returns what happens next, for the operator.
     pub(super) async fn stop_for_repair(self: &Arc<Self>, damage: Damage, why: String, rebuild: Rebuild) -> String {
-        let node = Arc::clone(self);
+        let (node, snapshots) = (Arc::clone(self), Arc::clone(&self.snapshots));
+        // A checkpoint shares the damaged files.
+        let has_checkpoint = spawn_blocking(move || snapshots.has_checkpoint()).await.unwrap_or(false);
+        let rebuild = if has_checkpoint { Rebuild::Impossible } else { rebuild };
         let Some(obstacle) = self.obstacle(damage, &why, rebuild).await else {
             if let Some(to) = self.successor() {
                 // If this fails, the others elect a leader.
@@ -94,7 +98,7 @@ impl NodeCore {
         if check_limit(&self.config, &Marker::found(dir, damage, why)).is_err() {
             return Some("it has reached repair.max_per_hour".to_owned());
         }
-        let snapshot_bytes = self.snapshots.newest().map_or(0, |record| record.metadata.size);
+        let snapshot_bytes = newest_bytes(&dir.join("snapshots"));
         (self.view.status().full.is_some() || !has_room(dir, snapshot_bytes))
             .then(|| format!("the disk has no room for a second copy of the data. {}", space_advice(dir)))
     }

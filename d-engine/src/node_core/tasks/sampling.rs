@@ -1,9 +1,10 @@
 //! Periodic measurements for the metrics and for `doctor`.
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crate::metrics::StorageSizes;
+use crate::apply::read_pool::job;
+use crate::metrics::{StorageSizes, StoreMetrics};
 use crate::node_core::NodeCore;
 use crate::util::sync::lock;
 use crate::util::threads::spawn_blocking;
@@ -30,6 +31,22 @@ pub(super) async fn measure_storage(node: Weak<NodeCore>) {
         let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
         *lock(&node.storage_sizes) = sizes.ok().flatten();
         drop(node);
+        tokio::time::sleep(MEASURE_INTERVAL).await;
+    }
+}
+
+/// Exports the stores' own metrics. They are collected on the read pool, because a store may block.
+pub(super) async fn report_stores(node: Weak<NodeCore>) {
+    let Some(mut exported) = node.upgrade().map(|node| StoreMetrics::new(node.id())) else { return };
+    while let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) {
+        let view = Arc::clone(&node.view);
+        let (collect, collected) = job(move |machine| [("log", view.log.metrics()), ("data", machine.store_metrics())]);
+        // If the pool is busy, this round is skipped.
+        let _ = node.reads.submit([collect]);
+        drop(node);
+        if let Ok(Ok(stores)) = collected.await {
+            exported.report(&stores);
+        }
         tokio::time::sleep(MEASURE_INTERVAL).await;
     }
 }

@@ -111,6 +111,9 @@ impl Scrub {
         let state = self.read(|scrub| machine.scrub(scrub))?.map(|error| (Damage::State, error));
 
         let node = Arc::clone(&self.node);
+        if state.is_some() || !self.has_skipped {
+            node.snapshots.note_damaged_state(state.is_some());
+        }
         if state.is_none()
             && !self.has_skipped
             && node.view.unreadable_state().is_none()
@@ -260,9 +263,7 @@ impl Scrub {
     /// Runs a task of the node. Blocking on it here would delay a shutdown that blocks the runtime's only thread.
     fn wait_for<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> Result<T> {
         let (sender, receiver) = channel();
-        let within = self.runtime.enter();
         self.node.spawn(async move { drop(sender.send(task.await)) });
-        drop(within);
         loop {
             self.sleep(POLL_INTERVAL)?;
             match receiver.try_recv() {

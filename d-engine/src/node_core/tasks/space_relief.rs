@@ -6,6 +6,7 @@ use std::time::Duration;
 use d_engine_core::directory::OpenDirectory;
 use tokio::time::{Instant, sleep};
 
+use crate::apply::read_pool::job;
 use crate::data_dir::reserve;
 use crate::host::room::{Level, Room};
 use crate::node_core::NodeCore;
@@ -112,10 +113,11 @@ impl NodeCore {
     }
 
     /// Lets the state machine rewrite its own files without the deleted data.
-    async fn release_deleted_data(self: &Arc<Self>) {
-        let node = Arc::clone(self);
-        let release = move || node.call_machine(|machine| machine.release_space());
-        if let Ok(Ok(Err(error))) = spawn_blocking(release).await {
+    async fn release_deleted_data(&self) {
+        let (release, released) = job(|machine| machine.release_space());
+        if self.reads.submit([release]).is_ok()
+            && let Ok(Ok(Err(error))) = released.await
+        {
             tracing::warn!(node = self.id(), %error, "failed to free the space of deleted data");
         }
     }

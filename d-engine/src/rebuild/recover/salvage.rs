@@ -309,6 +309,14 @@ impl Salvage {
         let applied = stores.machine.last_applied().index;
         for (_, dir) in found.iter().rev().take_while(|(record, _)| record.at().index > applied) {
             if let Some((record, path)) = unless_damaged(dir, || verify(dir, &mut ()))? {
+                if d_engine_kv::checkpoint::is_in(dir) {
+                    // Only installing it reads all of its files.
+                    let installing = stores.machine.apply_snapshot_from_file(&record.metadata, path.clone());
+                    match unless_damaged(dir, || self.runtime.block_on(installing))? {
+                        Some(()) => return Ok(Some(path)),
+                        None => continue,
+                    }
+                }
                 // A copy, because a state machine may move the file into place.
                 let to = self.scratch.subdirectory("snapshot")?.join("snapshot.bin");
                 fs::copy(&path, &to).map_err(io_error("copying", &path))?;

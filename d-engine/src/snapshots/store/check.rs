@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use d_engine_core::command::unix_time_ms;
 use d_engine_core::{Error, LogId, Result, Scrubber};
+use d_engine_kv::checkpoint;
 
 use super::files::{self, DATA};
 use super::{INSTALLING, Record, SnapshotStore};
@@ -89,7 +90,10 @@ pub(crate) fn stored(dir: &Path) -> Vec<PathBuf> {
 
 /// Returns the size of the newest snapshot in `dir` without opening the store, or 0 if there is none.
 pub(crate) fn newest_bytes(dir: &Path) -> u64 {
-    stored(dir).last().and_then(|newest| fs::metadata(newest.join(DATA)).ok()).map_or(0, |file| file.len())
+    match stored(dir).pop() {
+        Some(newest) if checkpoint::is_in(&newest) => checkpoint::verify(&newest).map_or(0, |sizes| sizes.total),
+        newest => newest.and_then(|newest| fs::metadata(newest.join(DATA)).ok()).map_or(0, |file| file.len()),
+    }
 }
 
 /// Reads the snapshot in `dir` from the disk, and returns its record and its file. A missing or unreadable file is `Corrupt`.
@@ -97,7 +101,9 @@ pub(crate) fn verify(dir: &Path, scrubber: &mut dyn Scrubber) -> Result<(Record,
     let path = dir.join(DATA);
     let read = files::load(dir).and_then(|record| Ok((files::digest_from_disk(&path, scrubber)?, record)));
     match read {
-        Ok(((digest, size), record)) if (digest, size) == (record.digest, record.metadata.size) => Ok((record, path)),
+        Ok(((digest, size), record)) if (digest, size) == (record.digest, record.metadata.size) => {
+            checkpoint::is_in(dir).then(|| checkpoint::verify(dir)).transpose().map(|_| (record, path))
+        }
         Ok(((digest, size), record)) => Err(Error::corrupt(format!(
             "{}: checksum mismatch: the file ({size} bytes) has SHA-256 {digest}, expected {}",
             path.display(),

@@ -39,7 +39,7 @@ pub(super) fn flags(trial: &Trial, repairs: bool) -> Vec<String> {
     let fixed = SETTINGS.iter().chain(trial.any(|accident| accident.needs_ballast).then_some(&SLOW_TRANSFERS));
     let varying = [format!("snapshot.bytes={SNAPSHOT_BYTES}"), format!("repair.automatic={repairs}")];
     let settings = fixed.map(|setting| (*setting).to_owned()).chain(varying).map(|setting| format!("--set={setting}"));
-    let engine = trial.engine.iter().map(|engine| format!("--engine={engine}"));
+    let engine = trial.engine.iter().flat_map(|engine| crate::nodes::engine_flags(engine));
     settings.chain(engine).collect()
 }
 

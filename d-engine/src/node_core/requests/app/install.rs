@@ -17,9 +17,9 @@ type Builds = Vec<(NodeId, AppReport)>;
 
 impl NodeCore {
     /// Rejects a new member that lacks the active version. It could catch up from a snapshot, become a voter, and stop at the next call.
-    pub(crate) fn check_newcomer_app(&self, node: NodeId, theirs: Option<AppReport>) -> Result<()> {
+    pub(crate) async fn check_newcomer_app(&self, node: NodeId, theirs: Option<AppReport>) -> Result<()> {
         let Some(app) = &self.app else { return Ok(()) };
-        let (name, active, theirs) = (&app.name, self.local_status(app)?.active_version, app.build_in(theirs));
+        let (name, active, theirs) = (&app.name, self.local_status(app).await?.active_version, app.build_in(theirs));
         let why = if theirs.version < active {
             format!(
                 "the cluster runs version {active} of the application '{name}'; start node {node} with that version or a later one"
@@ -56,7 +56,7 @@ impl NodeCore {
     }
 
     async fn next_installation(&self, app: &App) -> Result<Option<KvCommand>> {
-        let (name, active) = (app.name.clone(), self.local_status(app)?.active_version);
+        let (name, active) = (app.name.clone(), self.local_status(app).await?.active_version);
         let all_want =
             |builds: &Builds, on_leader| builds.iter().all(|(_, build)| build.wants_leader == Some(on_leader));
         if active > 0 {

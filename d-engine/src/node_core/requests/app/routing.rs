@@ -136,11 +136,11 @@ impl NodeCore {
         match &mut command {
             KvCommand::AppCall { stamp, app: name, command } => {
                 let check = KvQuery::AppCheck { app: name.clone(), command: command.clone() };
-                match self.answer(&check).and_then(unless_rejected) {
+                match self.answer(&check).await.and_then(unless_rejected) {
                     Err(ClientError::Rejected { why: Reason::App(AppError::TooNew { .. }) }) => {
                         // A new leader may not have applied the upgrade yet.
                         before(deadline, || self.confirm_read(false)).await?;
-                        unless_rejected(self.answer(&check)?)?
+                        unless_rejected(self.answer(&check).await?)?
                     }
                     checked => checked?,
                 };
@@ -165,11 +165,11 @@ impl NodeCore {
             );
             return Err(Reason::Unsupported { why }.into());
         }
-        let active = || Ok::<_, ClientError>(self.local_status(self.app_named(&name)?)?.active_version);
-        if call.since > 1 && call.since > active()? {
+        if call.since > 1 && call.since > self.local_status(self.app_named(&name)?).await?.active_version {
             self.confirm_read(false).await?;
-            if call.since > active()? {
-                return Err(AppError::TooNew { needed: call.since, active: active()? }.into());
+            let active = self.local_status(self.app_named(&name)?).await?.active_version;
+            if call.since > active {
+                return Err(AppError::TooNew { needed: call.since, active }.into());
             }
         }
         Ok(KvCommand::AppCall { stamp: Stamp::default(), app: name, command: call.command })
@@ -197,8 +197,10 @@ impl NodeCore {
     /// Runs a [`KvQuery::App`] on this node's present state.
     pub(crate) fn ask_app(&self, query: KvQuery) -> BoxFuture<'_, Result<(LogId, KvAnswer)>> {
         Box::pin(async move {
-            let KvQuery::App { app, query: bytes } = &query else { return self.answer(&query) };
-            let Ok(app @ App { threads: Some(threads), .. }) = self.app_named(app) else { return self.answer(&query) };
+            let KvQuery::App { app, query: bytes } = &query else { return self.answer(&query).await };
+            let Ok(app @ App { threads: Some(threads), .. }) = self.app_named(app) else {
+                return self.answer(&query).await;
+            };
             let (_permit, deadline) = (self.events.admit(Kind::Other, bytes.len())?, self.deadline());
             loop {
                 // Fails if the node has withdrawn its state, for example because it has diverged.

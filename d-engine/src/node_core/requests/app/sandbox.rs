@@ -34,8 +34,9 @@ pub(crate) struct Inside {
 impl Sandbox {
     pub(crate) fn spawn(name: String, run: impl FnOnce(Arc<Inside>) + Send + 'static) -> Result<Self, String> {
         let inside = Arc::new(Inside::default());
-        let theirs = Arc::clone(&inside);
+        let (theirs, runtime) = (Arc::clone(&inside), tokio::runtime::Handle::try_current().ok());
         let thread = Builder::new().name(name).stack_size(STACK_BYTES).spawn(move || {
+            let _within = runtime.as_ref().map(tokio::runtime::Handle::enter);
             theirs.thread_id.get_or_init(thread_id);
             run(theirs);
         });

@@ -1,0 +1,79 @@
+//! Bounds sled's use of memory and disk space.
+
+use std::sync::atomic::Ordering;
+
+use d_engine_core::sync::lock;
+use d_engine_core::{Error, Result};
+
+use super::Database;
+
+/// The space that a write leaves free, for sled's buffered writes and its cleaning of old segments.
+#[cfg(unix)]
+const RESERVE_BYTES: u64 = 16 << 20;
+/// sled does not limit the writes that wait for the disk, so a write waits for them after this many bytes.
+const BUFFERED_BYTES_MAX: usize = 2 << 20;
+/// The size of a segment of sled's log, which is its default.
+const SEGMENT_BYTES: usize = 512 << 10;
+/// A key in the default tree, which is otherwise unused.
+const PADDING: &str = "padding";
+/// Each thread's allocator retains the memory of the pages that it has loaded, so that is returned after this many bytes.
+const TRIM_BYTES: usize = 16 << 20;
+
+impl Database {
+    /// Prepares a write of `bytes`.
+    pub(crate) fn admit(&self, bytes: usize) -> Result<()> {
+        if self.buffered.fetch_add(bytes, Ordering::Relaxed) >= BUFFERED_BYTES_MAX {
+            self.buffered.store(bytes, Ordering::Relaxed);
+            self.written("writing", self.db()?.flush())?;
+        }
+        self.check_space(bytes)
+    }
+
+    /// Returns `NoSpace` unless `bytes` can be written without using the reserve. After a failed write, sled rejects all calls until it
+    /// is reopened, so a full disk must be detected in advance.
+    #[cfg(unix)]
+    pub(crate) fn check_space(&self, bytes: usize) -> Result<()> {
+        let Ok(space) = rustix::fs::fstatvfs(&self.file) else { return Ok(()) };
+        // sled writes a pair again whenever its page is consolidated or split.
+        if space.f_blocks > 0 && space.f_bavail.saturating_mul(space.f_frsize) < RESERVE_BYTES + 4 * bytes as u64 {
+            return Err(Error::NoSpace { doing: format!("writing to {}", self.open.path().display()) });
+        }
+        Ok(())
+    }
+
+    /// The free space is not known on Windows.
+    #[cfg(windows)]
+    pub(crate) fn check_space(&self, _bytes: usize) -> Result<()> {
+        Ok(())
+    }
+
+    /// Flushes, and makes sled delete the files of large pages that were replaced or removed.
+    pub(crate) fn flush_and_reclaim(&self) -> Result<()> {
+        self.flush()?;
+        if lock(&self.syncing).is_empty() || self.check_space(SEGMENT_BYTES).is_err() {
+            return Ok(());
+        }
+        self.fill_segment()?;
+        self.flush()
+    }
+
+    /// Counts bytes of large values that have passed through the cache.
+    pub(crate) fn note_cached(&self, bytes: usize) {
+        if self.cached.fetch_add(bytes, Ordering::Relaxed) % TRIM_BYTES + bytes >= TRIM_BYTES {
+            d_engine_core::release_free_memory();
+        }
+    }
+
+    pub(crate) fn disk_bytes(&self) -> Result<u64> {
+        self.db()?.size_on_disk().map_err(|error| self.error("measuring the files", error))
+    }
+
+    /// sled deletes such files only when a segment of its log becomes full.
+    fn fill_segment(&self) -> Result<()> {
+        let (db, padding) = (self.db()?, vec![0; SEGMENT_BYTES / 16]);
+        for _ in 0..=16 {
+            self.written("reclaiming space", db.insert(PADDING, &padding[..]).and_then(|_| db.remove(PADDING)))?;
+        }
+        Ok(())
+    }
+}

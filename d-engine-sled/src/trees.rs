@@ -1,0 +1,168 @@
+//! The data in one sled database: the trees of each generation, and the number of the current one.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use bytes::Bytes;
+use d_engine_core::sync::{read_lock, write_lock};
+use d_engine_core::{Direction, Error, KeyRange, KvStore, Result, WriteBatch, WriteOp};
+use sled::Tree;
+
+use crate::database::Database;
+use crate::generation::{self, Generation};
+use crate::journal::Journal;
+
+const META: &str = "meta";
+const GENERATION: &str = "generation";
+
+/// The pairs in one database.
+///
+/// [`replace_all`](KvStore::replace_all) fills a new tree, and one durable write makes it the one that counts; a tree
+/// that does not count is removed when the store is opened.
+pub(crate) struct Trees {
+    // Trees before the database: its last handle closes sled. Held exclusively while a batch is applied, so that scans
+    // see whole batches.
+    current: RwLock<Generation>,
+    meta: Tree,
+    journal: Journal,
+    writer: Mutex<()>,
+    pub(crate) database: Database,
+}
+
+impl Trees {
+    pub(crate) fn open(database: Database) -> Result<Self> {
+        let meta = database.tree(META)?;
+        let number = match meta.get(GENERATION).map_err(|error| database.error("reading the generation", error))? {
+            None => 0,
+            Some(bytes) => u64::from_be_bytes(
+                (*bytes)
+                    .try_into()
+                    .map_err(|_| Error::corrupt(database.place("the generation number is not 8 bytes long")))?,
+            ),
+        };
+        let [name, _] = generation::tree_names(number);
+        if number > 0 && !database.tree_names()?.contains(&name) {
+            return Err(Error::corrupt(database.place(&format!("the tree {name} is missing"))));
+        }
+        generation::remove_others(&database, number)?;
+        let current = Generation::open(&database, number)?;
+        let journal = Journal::open(&database, |(key, stored)| current.apply(&database, key, stored.as_ref()))?;
+        Ok(Self { current: RwLock::new(current), meta, journal, writer: Mutex::new(()), database })
+    }
+
+    fn current(&self) -> RwLockReadGuard<'_, Generation> {
+        read_lock(&self.current)
+    }
+
+    fn current_mut(&self) -> RwLockWriteGuard<'_, Generation> {
+        write_lock(&self.current)
+    }
+
+    fn lock_writer(&self) -> Result<MutexGuard<'_, ()>> {
+        let writer = self.writer.lock().map_err(|_| Error::Poisoned { why: "a write to the store panicked".into() })?;
+        self.database.check()?;
+        Ok(writer)
+    }
+
+    fn read(&self, current: &Generation, key: &[u8]) -> Result<Option<Bytes>> {
+        let found = current.data.get(key).map_err(|error| self.database.error("reading a key", error))?;
+        found.map(|stored| current.decode(&self.database, &stored)).transpose()
+    }
+
+    fn fill(&self, next: &Generation, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
+        for pair in sorted {
+            let (key, value) = pair?;
+            self.database.admit(key.len() + value.len())?;
+            next.apply(&self.database, &key, Some(&next.encode(&self.database, &value)?))?;
+        }
+        Ok(())
+    }
+}
+
+impl KvStore for Trees {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        self.read(&self.current(), key)
+    }
+
+    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        self.scan_within(range, limit, usize::MAX, direction)
+    }
+
+    fn scan_within(
+        &self,
+        range: KeyRange<'_>,
+        limit: usize,
+        bytes: usize,
+        direction: Direction,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
+        if range.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (current, mut found, mut size) = (self.current(), Vec::new(), 0);
+        let mut items = current.data.range::<&[u8], _>((range.start, range.end));
+        while found.len() < limit
+            && size < bytes.max(1)
+            && let Some(item) = if direction == Direction::Forward { items.next() } else { items.next_back() }
+        {
+            let (key, stored) = item.map_err(|error| self.database.error("reading a range", error))?;
+            let value = current.decode(&self.database, &stored)?;
+            size += key.len() + value.len();
+            found.push((Bytes::copy_from_slice(&key), value));
+        }
+        Ok(found)
+    }
+
+    fn write(&self, batch: WriteBatch) -> Result<(), Error> {
+        let _writer = self.lock_writer()?;
+        let len = |op: &WriteOp| match op {
+            WriteOp::Put(key, value) => key.len() + value.len(),
+            WriteOp::Delete(key) => key.len(),
+        };
+        self.database.admit(batch.ops.iter().map(len).sum())?;
+        let mut latest = BTreeMap::new();
+        for op in &batch.ops {
+            match op {
+                WriteOp::Put(key, value) => latest.insert(&key[..], Some(value)),
+                WriteOp::Delete(key) => latest.insert(&key[..], None),
+            };
+        }
+        let encode = |value: &Bytes| self.current().encode(&self.database, value);
+        let changes = latest.into_iter().map(|(key, value)| Ok((key, value.map(encode).transpose()?)));
+        let changes = changes.collect::<Result<Vec<_>>>()?;
+        self.journal.atomically(&self.database, &changes, || {
+            let current = self.current_mut();
+            changes.iter().try_for_each(|(key, stored)| current.apply(&self.database, key, stored.as_ref()))
+        })
+    }
+
+    fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>) -> Result<(), Error> {
+        let _writer = self.lock_writer()?;
+        self.database.check_space(0)?;
+        let old = self.current().number;
+        let next = Generation::open(&self.database, old + 1)?;
+        if let Err(error) = self.fill(&next, sorted) {
+            drop(next);
+            // What stays is removed by the next open; the caller's error is the one that counts.
+            let _ = generation::remove_others(&self.database, old);
+            return Err(error);
+        }
+        self.database.flush()?;
+        self.database
+            .written("switching to the replacement data", self.meta.insert(GENERATION, &(old + 1).to_be_bytes()))?;
+        self.database.flush()?;
+        *self.current_mut() = next;
+        // Done already; a failure has poisoned the store, and the next open removes the tree.
+        let _ = generation::remove_others(&self.database, old + 1);
+        Ok(())
+    }
+
+    fn flush(&self) -> Result<(), Error> {
+        self.database.flush_and_reclaim()
+    }
+
+    /// At one point in time, though there are no views.
+    fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
+        let current = self.current();
+        keys.iter().map(|key| self.read(&current, key)).collect()
+    }
+}

@@ -1,0 +1,140 @@
+//! Three `serve` processes on one server.
+
+use std::path::Path;
+use std::process::Command;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use d_engine::{Client, Range};
+use d_engine_harness::processes::LocalCluster;
+use postgres_cluster::PostgresStore;
+use postgres_cluster::server::Server;
+use three_nodes::write_through;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_postgres-cluster");
+const URL: &str = "D_ENGINE__STORAGE__OPTIONS__URL";
+
+fn start(dir: &Path, server: &Server, flags: &[&str]) -> (LocalCluster, Client) {
+    let mut cluster = LocalCluster::new(dir, 3).unwrap();
+    for id in cluster.ids() {
+        let mut serve = cluster.serve(PROGRAM.as_ref(), id, false);
+        serve.env(URL, server.url()).args(flags);
+        cluster.start(id, serve).unwrap();
+    }
+    let client = Client::new(cluster.addresses()).unwrap();
+    (cluster, client)
+}
+
+fn run(server: &Server, dir: &Path, arguments: &str) {
+    let output =
+        Command::new(PROGRAM).current_dir(dir).env(URL, server.url()).args(arguments.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
+fn the_demo_runs() {
+    assert!(Command::new(PROGRAM).status().unwrap().success());
+}
+
+#[test]
+fn a_copy_of_an_open_directory_is_locked_out() {
+    let (server, dir) = (Server::start().unwrap(), tempfile::tempdir().unwrap());
+    let _open = PostgresStore::open(&dir.path().join("original"), &server.url()).unwrap();
+    d_engine_core::directory::copy_dir(&dir.path().join("original"), &dir.path().join("copy")).unwrap();
+    let error = PostgresStore::open(&dir.path().join("copy"), &server.url()).err().unwrap();
+    assert!(error.to_string().contains("holds a lock"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_write_is_lost_or_repeated_in_fifty_server_crashes() {
+    let (server, dir) = (Server::start().unwrap(), tempfile::tempdir().unwrap());
+    // The nodes wait for a server that is down at their start, too.
+    server.crash().unwrap();
+    let (mut cluster, client) = start(dir.path(), &server, &["--set=snapshot.entries=300"]);
+    static ACKNOWLEDGED: Mutex<Vec<String>> = Mutex::new(Vec::new());
+    let write = async |client: Client, writer: u32| {
+        for key in (0..).map(|number| format!("{writer}/{number:08}")) {
+            if client.put(key.clone(), "x").await.is_ok() {
+                ACKNOWLEDGED.lock().unwrap().push(key);
+            }
+        }
+    };
+    let (mut writers, mut longest) =
+        (tokio::task::JoinSet::from_iter((0..4).map(|it| write(client.clone(), it))), Duration::ZERO);
+    for crash in 0..=50 {
+        if crash > 0 {
+            server.crash().unwrap();
+        }
+        std::thread::sleep(Duration::from_millis(if crash % 20 == 0 { 3_000 } else { crash }));
+        server.restart().unwrap();
+        let (back, before) = (Instant::now(), ACKNOWLEDGED.lock().unwrap().len());
+        while ACKNOWLEDGED.lock().unwrap().len() < before + 20 {
+            assert!(back.elapsed() < Duration::from_secs(60), "{}", d_engine_harness::processes::log_tails(dir.path()));
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        longest = longest.max(back.elapsed());
+    }
+    writers.shutdown().await;
+    cluster.check().unwrap();
+    let acknowledged = ACKNOWLEDGED.lock().unwrap().clone();
+    println!("{} writes; they resumed within {longest:?}", acknowledged.len());
+    for key in acknowledged {
+        assert_eq!(client.range(Range::prefix(key.clone()).limit(1)).await.unwrap().records[0].version, 1, "{key}");
+    }
+    run(&server, dir.path(), &format!("verify --endpoints {}", cluster.address(1)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn serve_reopens_a_store_after_an_error_that_cannot_be_retried() {
+    let (server, dir) = (Server::start().unwrap(), tempfile::tempdir().unwrap());
+    let (mut cluster, client) = start(dir.path(), &server, &[]);
+    write_through(&client, "before", "x").await.unwrap();
+    let (admin, socket) = tokio_postgres::connect(&server.url(), tokio_postgres::NoTls).await.unwrap();
+    tokio::spawn(socket);
+    let set_read_only = async |is_on: bool| {
+        admin.batch_execute(&format!("ALTER SYSTEM SET default_transaction_read_only = {is_on}")).await.unwrap();
+        admin.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+    };
+    set_read_only(true).await;
+    let (started, log) = (Instant::now(), |id| std::fs::read_to_string(cluster.log(id)).unwrap());
+    while (1..=3).filter(|id| log(*id).contains("will start once its store is available")).count() < 2 {
+        assert!(started.elapsed() < Duration::from_secs(60), "{}", log(1));
+        let _ = client.put("during", "x").await;
+    }
+    set_read_only(false).await;
+    write_through(&client, "after", "x").await.unwrap();
+    assert!(client.get("before").await.unwrap().value.is_some());
+    cluster.check().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_restores_and_recoveries_leave_a_running_cluster_alone() {
+    let (server, dir) = (Server::start().unwrap(), tempfile::tempdir().unwrap());
+    let url = format!("file://{}", dir.path().join("backup").display());
+    std::fs::create_dir(dir.path().join("backup")).unwrap();
+    let backup = cfg!(feature = "backup").then(|| format!("--set=backup.url={url}"));
+    let (cluster, client) = start(dir.path(), &server, backup.as_deref().as_slice());
+    let run = |arguments: &str| run(&server, dir.path(), arguments);
+    write_through(&client, "early", "x").await.unwrap();
+    run(&format!("snapshot save archive --endpoints {}", cluster.address(1)));
+    write_through(&client, "late", "x").await.unwrap();
+    run("snapshot restore archive --dir restored --node-id 1 --members 1=127.0.0.1:1 --engine postgres");
+    run("recover --force-new-cluster restored --yes");
+    if backup.is_some() {
+        let (started, mut fetch) = (Instant::now(), Command::new(PROGRAM));
+        fetch.current_dir(dir.path()).env(URL, server.url()).args([
+            "backup",
+            "fetch",
+            &url,
+            "fetched",
+            "--engine=postgres",
+        ]);
+        // The first upload runs in the background.
+        while !fetch.status().unwrap().success() {
+            assert!(started.elapsed() < Duration::from_secs(20));
+            std::thread::sleep(Duration::from_secs(1));
+        }
+    }
+    assert_eq!(client.count(Range::prefix("")).await.unwrap().count, 2);
+    run(&format!("verify --endpoints {}", cluster.address(1)));
+}

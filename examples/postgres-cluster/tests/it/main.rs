@@ -1,0 +1,6 @@
+//! Tests against private PostgreSQL servers.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+mod cluster;
+mod laws;
