@@ -451,6 +451,13 @@ pub(super) const STEPS: &[Step] = &[
         Tests("--locked -p unify-features -p postgres-cluster --features=postgres-cluster/backup"),
     )
     .with(POSTGRES),
+    step(
+        Postgres,
+        "timed-postgres",
+        "the timed laws on PostgreSQL",
+        Tests(concat!("--locked -p unify-features -p postgres-cluster --features=postgres-cluster/backup", timed!())),
+    )
+    .with(POSTGRES),
     // These steps come last, because they replace the binary with one that includes RocksDB.
     step(
         Rocksdb,
