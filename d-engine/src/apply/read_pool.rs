@@ -118,7 +118,8 @@ impl ReadPool {
         let added = threads.saturating_sub(state.threads).min(state.queue.len().saturating_sub(state.starting));
         (state.threads, state.starting) = (state.threads + added, state.starting + added);
         drop(state);
-        for pool in std::iter::repeat_n(self, added).cloned() {
+        for _ in 0..added {
+            let pool = Arc::clone(self);
             self.runtime.spawn_blocking(move || pool.serve());
         }
     }
