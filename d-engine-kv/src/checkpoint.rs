@@ -1,6 +1,6 @@
 //! Local snapshots that consist of a store's [checkpoint](d_engine_core::Checkpoints).
 //!
-//! The checkpoint is in the subdirectory [`DIRECTORY`]. The snapshot file only lists its files: after [`HEADER`], each has a line
+//! The checkpoint is in the subdirectory `DIRECTORY`. The snapshot file only lists its files: after `HEADER`, each has a line
 //! `LENGTH CHECKSUM NAME`. A file that is shared with the store has `-` as its checksum, because reading it would take too long.
 
 use std::fs::{self, Metadata};

@@ -94,7 +94,13 @@ mod tests {
     fn an_interrupted_batch_is_completed_once() {
         let dir = tempfile::tempdir().unwrap();
         let (database, applied) = (Database::open(dir.path(), Content::Data, 1 << 20).unwrap(), Cell::new(0));
-        let open = || Journal::open(&database, |_| Ok(applied.replace(applied.get() + 1)).map(drop)).unwrap();
+        let open = || {
+            Journal::open(&database, |_| {
+                applied.set(applied.get() + 1);
+                Ok(())
+            })
+            .unwrap()
+        };
         let changes = [(&b"a"[..], Some(IVec::from(vec![0; 2 * PART_BYTES]))), (b"b", None)];
         open().atomically(&database, &changes, || Err(Error::backend("a crash"))).unwrap_err();
         open().atomically(&database, &changes, || Ok(())).unwrap();

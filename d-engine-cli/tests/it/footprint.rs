@@ -38,6 +38,7 @@ fn disk_and_memory_follow_the_data_on_every_backend() {
     });
 }
 
+#[expect(clippy::print_stdout, reason = "the output of a failed test shows the earlier phases")]
 #[tokio::main(flavor = "current_thread")]
 async fn walk(flags: &[&str], seed: u64) {
     let mut hasher = DefaultHasher::new();

@@ -40,6 +40,7 @@ async fn a_cluster_lives_on_stores_that_must_be_reopened() {
 }
 
 /// Runs each kind of request, and a shutdown, snapshot, start, installation, repair and scrub, while every method has the fault.
+#[expect(clippy::print_stdout, reason = "the output of a failed test shows its seed")]
 async fn live_through(fault: Fault, has_views: bool) {
     let seed = std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().unwrap());
     println!("PROPTEST_RNG_SEED={seed}");
