@@ -106,6 +106,9 @@ macro_rules! forward_kv_properties {
         fn never_waits(&self) -> bool {
             !$may_wait && self.$field.never_waits()
         }
+        fn is_congested(&self) -> bool {
+            self.$field.is_congested()
+        }
         fn copies_short_values(&self) -> bool {
             self.$field.copies_short_values()
         }

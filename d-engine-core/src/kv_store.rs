@@ -146,6 +146,12 @@ pub trait KvStore: Send + Sync + 'static {
         false
     }
 
+    /// Return true while more work would delay writes, for example because a write buffer is being flushed. The node then does its
+    /// background work in the smallest steps. This method must not block.
+    fn is_congested(&self) -> bool {
+        false
+    }
+
     /// Return true to promise that, for values of at most [`SHORT_VALUE_MAX`] bytes, [`write`](KvStore::write) copies the key and
     /// the value and retains neither `Bytes`. The caller may then pack many pairs into one allocation.
     fn copies_short_values(&self) -> bool {

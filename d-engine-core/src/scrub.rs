@@ -9,6 +9,7 @@ use crate::{Direction, Error, KeyRange, KvStore, LogStore, Result};
 /// The approximate size of one read.
 const STEP_BYTES: usize = 1 << 20;
 const STEP_PAIRS_MAX: usize = 4096;
+const CONGESTED_PAIRS_MAX: usize = 32;
 
 /// Paces a store's scrub, and receives its findings. `()` neither waits nor records anything.
 ///
@@ -76,7 +77,8 @@ pub fn scrub_pairs(store: &(impl KvStore + ?Sized), scrubber: &mut dyn Scrubber)
             Direction::Forward,
         )?;
         let bytes: usize = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
-        limit = (pairs.len() * STEP_BYTES / bytes.max(1)).clamp(1, STEP_PAIRS_MAX.min(2 * limit));
+        let limit_max = if store.is_congested() { CONGESTED_PAIRS_MAX } else { STEP_PAIRS_MAX };
+        limit = (pairs.len() * STEP_BYTES / bytes.max(1)).clamp(1, limit_max.min(2 * limit));
         let Some((key, _)) = pairs.pop() else { break };
         last = Some(key);
         scrubber.pace(bytes)?;

@@ -62,7 +62,8 @@ impl SweptStore {
 
     /// Carries out a part of the pending removals, and returns whether any are left. This changes nothing that a read returns.
     pub(crate) fn sweep(&self) -> Result<bool> {
-        self.write_and_sweep(WriteBatch::new(), Vec::new(), (self.direct_keys_max.load(SeqCst) / 4).max(1))?;
+        let parts = if self.inner.is_congested() { 32 } else { 4 };
+        self.write_and_sweep(WriteBatch::new(), Vec::new(), (self.direct_keys_max.load(SeqCst) / parts).max(1))?;
         Ok(self.has_pending())
     }
 

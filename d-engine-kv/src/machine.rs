@@ -275,14 +275,14 @@ impl KvStateMachine {
     /// Does one tick's share of the work that does not change the replicated state.
     fn work_in_background(&self) {
         let started = Instant::now();
-        let has_time = || started.elapsed() < self.tick_budget;
+        let has_time = || started.elapsed() < self.tick_budget && !self.store.is_congested();
         // After an error, the next regular tick retries. If the store has failed, the next chunk reports that.
         let has_more = match (self.sweep(&has_time), self.maintain_history(&has_time)) {
             (Ok(has_deletions), Ok(has_history)) => has_deletions || has_history,
             _ => false,
         };
         let is_measuring = self.measure_data().unwrap_or(false);
-        self.has_background_work.store(has_more || is_measuring, Ordering::Relaxed);
+        self.has_background_work.store((has_more || is_measuring) && !self.store.is_congested(), Ordering::Relaxed);
     }
 
     /// Publishes the size of the data on disk, and returns whether some records have yet to be measured.

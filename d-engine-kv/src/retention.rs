@@ -19,6 +19,8 @@ use crate::tables::Kept;
 
 /// Changes that one background step removes. Readers of an in-memory store wait for one step at most.
 const REMOVED_PER_STEP: usize = 1_024;
+/// A store that may wait takes each step in this many parts, so that a tick can end in time.
+const PARTS_ON_DISK: usize = 8;
 /// The maximum number of steps per tick.
 const STEPS_PER_TICK: usize = 24;
 /// Small chunks pool their shares of the removal until they reach this many changes, because each removal has a fixed cost.
@@ -92,7 +94,7 @@ impl Retention {
     ) -> Result<Option<Removal>> {
         let Some(last) = self.removable_through(holds) else { return Ok(None) };
         self.puts += changes.iter().filter(|change| change.record.is_some()).count();
-        let share = 2 * changes.len() + 16;
+        let share = 2 * changes.len() + if store.is_congested() { 1 } else { 16 };
         self.owed += share;
         let is_due = self.owed >= REMOVED_PER_CHUNK_MIN.min(POOLED_SHARES_MAX * share);
         if !is_due && (self.owed as u64) < last.saturating_sub(self.removal.through) {
@@ -139,9 +141,10 @@ impl Retention {
     /// Does the background work of one tick: one step, and more while there is time.
     pub(crate) fn maintain(&mut self, store: &dyn KvStore, holds: &Holds, has_time: &dyn Fn() -> bool) -> Result<()> {
         let steps = if BUSY_PUTS.contains(&std::mem::take(&mut self.puts)) { 1 } else { STEPS_PER_TICK };
-        for _ in (0..steps).take_while(|step| *step == 0 || has_time()) {
+        let parts = if store.never_waits() { 1 } else { PARTS_ON_DISK };
+        for _ in (0..steps * parts).take_while(|step| *step == 0 || has_time()) {
             let mut batch = WriteBatch::new();
-            match self.plan(store, holds, REMOVED_PER_STEP, &mut batch)? {
+            match self.plan(store, holds, REMOVED_PER_STEP / parts, &mut batch)? {
                 Some(removal) => {
                     if !batch.ops.is_empty() {
                         store.write(batch)?;

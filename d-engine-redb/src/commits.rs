@@ -67,7 +67,10 @@ impl Commits {
         // The space is checked before the batch is added, so that a full disk leaves the store unchanged.
         if writer.state.running.is_none() && writer.state.exclusive_waiters == 0 && self.fullness() >= 1.0 {
             match writer.freeze() {
-                Ok(_) => self.commit_in_background(&mut writer)?,
+                Ok(_) => {
+                    self.commit_in_background(&mut writer);
+                    writer.check()?;
+                }
                 // This batch may be the delete that makes room.
                 Err(Error::NoSpace { .. }) if !unpoisoned(self.current().recent.read()).is_overfull() => {}
                 Err(error) => return Err(error),
@@ -76,6 +79,22 @@ impl Commits {
         writer.state.changed.take_if(|changed| !changed.add(&batch));
         unpoisoned(self.current().recent.write()).add(batch);
         Ok(())
+    }
+
+    /// Starts a commit early if buffered deletions slow the scans down. The next write reports a failure.
+    pub(crate) fn relieve_scans(self: &Arc<Self>) {
+        let is_due = unpoisoned(self.current().recent.read()).slows_scans();
+        if is_due
+            && let Ok(state) = self.state.try_lock()
+            && state.running.is_none()
+            && state.exclusive_waiters == 0
+            && state.failure.is_none()
+        {
+            let mut writer = Writer { commits: self, state };
+            if matches!(writer.freeze(), Ok(true)) {
+                self.commit_in_background(&mut writer);
+            }
+        }
     }
 
     /// Makes the completed writes durable, without blocking further ones.
@@ -125,7 +144,7 @@ impl Commits {
         unpoisoned(self.current().recent.read()).fullness(self.bytes_max)
     }
 
-    fn commit_in_background(self: &Arc<Self>, writer: &mut Writer<'_>) -> Result<()> {
+    fn commit_in_background(self: &Arc<Self>, writer: &mut Writer<'_>) {
         // The previous thread is at most freeing its buffer.
         let _ = writer.state.thread.take().map(JoinHandle::join);
         let commits = Arc::clone(self);
@@ -133,7 +152,6 @@ impl Commits {
             Ok(thread) => writer.state.thread = Some(thread),
             Err(_) => writer.finish(apply_frozen(&self.current())),
         }
-        writer.check()
     }
 
     fn commit_frozen(&self) {

@@ -4,6 +4,7 @@
 //! Collecting the batches here avoids both costs: every commit is durable, and writes each page once.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use d_engine_core::{Bytes, Direction, KeyRange, WriteBatch, WriteOp};
 
@@ -12,6 +13,8 @@ use crate::pages::PAGE;
 /// A commit is due at either of these limits. Each key can cost a page, so they also bound the duration of a commit.
 const KEYS_MAX: usize = 8192;
 const BYTES_MAX: usize = 16 << 20;
+/// Scans that have stepped over this many deletions have cost about as much as a commit, which removes them.
+const SKIPPED_MAX: usize = 1 << 16;
 /// The memory that a write occupies in addition to its key and value.
 pub(crate) const OVERHEAD_BYTES: usize = 128;
 
@@ -25,6 +28,7 @@ pub(crate) struct Recent {
     versions: BTreeMap<Bytes, Vec<(u64, Option<Bytes>)>>,
     batches: u64,
     bytes: usize,
+    skipped: AtomicUsize,
 }
 
 impl Recent {
@@ -52,6 +56,13 @@ impl Recent {
     /// The share of its limit that the buffer has reached. A commit is due at 1.
     pub(crate) fn fullness(&self, bytes_max: usize) -> f64 {
         (self.versions.len() as f64 / KEYS_MAX as f64).max(self.bytes as f64 / bytes_max as f64)
+    }
+
+    /// Whether a commit would pay for itself in faster scans. If so, the count starts again.
+    pub(crate) fn slows_scans(&self) -> bool {
+        self.skipped
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |skipped| (skipped >= SKIPPED_MAX).then_some(0))
+            .is_ok()
     }
 
     /// Whether a commit can no longer be postponed for lack of disk space.
@@ -86,6 +97,7 @@ impl Recent {
                 changes.push((key.clone(), value));
             }
         }
+        self.skipped.fetch_add(changes.len() - puts, Ordering::Relaxed);
         changes
     }
 }

@@ -86,19 +86,25 @@ impl KvStore for RedbKvStore {
     }
 
     fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<Pair>> {
-        self.view().scan(range, limit, direction)
+        self.scan_within(range, limit, usize::MAX, direction)
     }
 
     fn scan_within(&self, range: KeyRange<'_>, limit: usize, bytes: usize, direction: Direction) -> Result<Vec<Pair>> {
+        self.commits.relieve_scans();
         self.view().scan_within(range, limit, bytes, direction)
     }
 
     fn with_view(&self, f: &mut dyn FnMut(&dyn KvView) -> Result<()>) -> Result<bool> {
+        self.commits.relieve_scans();
         f(&self.view()).map(|()| true)
     }
 
     fn write(&self, batch: WriteBatch) -> Result<()> {
         self.commits.write(batch)
+    }
+
+    fn is_congested(&self) -> bool {
+        self.commits.current().frozen.is_some()
     }
 
     fn flush(&self) -> Result<()> {

@@ -5,6 +5,7 @@ use std::fmt;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use rocksdb::{DB, IngestExternalFileOptions, Options, SstFileWriter};
 
 use crate::directory::{Directory, sync_dir};
 use crate::error::name_error;
+use crate::gaps::Gaps;
 use crate::log_file;
 use crate::manifest::{self, Manifest};
 
@@ -31,6 +33,7 @@ pub(crate) struct Generation {
     // Before the files: they may be removed once it is closed.
     db: DB,
     files: Files,
+    pub(crate) gaps: Mutex<Gaps>,
 }
 
 impl fmt::Debug for Generation {
@@ -103,7 +106,7 @@ impl Generation {
             name_error(&doing(), &error)
         })?;
         manifest::note_synced(&path);
-        Ok(Self { number, db, files: Files { path, is_obsolete: AtomicBool::new(false) } })
+        Ok(Self { number, db, gaps: Mutex::default(), files: Files { path, is_obsolete: AtomicBool::new(false) } })
     }
 
     /// Makes a generation with this content, durably. It does not count yet; after an error nothing of it is left.

@@ -7,7 +7,6 @@ mod checkpoints;
 
 use std::fs;
 use std::io;
-use std::ops::Bound;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
@@ -17,13 +16,14 @@ use d_engine_core::{
     BackendOptions, Checkpoints, Direction, Error, KeyRange, KvStore, KvView, Result, Scrubber, StoreMetric,
     WriteBatch, WriteOp, checksum,
 };
-use rocksdb::{DB, DBRawIterator, FlushOptions, Options, ReadOptions, Snapshot, WriteOptions};
+use rocksdb::{FlushOptions, Options, WriteOptions};
 
 use crate::directory::{Content, Directory, replace_file, sync_dir};
 use crate::error::{Failures, unchanged};
 use crate::generation::{self, Generation};
 use crate::multi_get::multi_get;
-use crate::options::{self, RocksKvOptions, bounded};
+use crate::options::{self, RocksKvOptions};
+use crate::view::View;
 
 const GENERATION: &str = "GENERATION";
 const FIRST: u64 = 1;
@@ -119,16 +119,18 @@ impl RocksKvStore {
         Ok(writer)
     }
 
-    /// Lets `f` look at the generation that counts.
+    /// Calls `f` with a view of the current generation.
     fn look<T>(&self, f: impl FnOnce(View<'_>) -> Result<T>) -> Result<T> {
         let generation = self.current();
-        f(View { db: generation.db(), snapshot: None, failures: &self.failures })
+        f(View::of(generation.db(), &generation.gaps, &self.failures))
     }
 }
 
 impl KvStore for RocksKvStore {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.look(|view| view.get(key))
+        let generation = self.current();
+        let found = self.failures.read("reading a key", generation.db().get_pinned(key))?;
+        Ok(found.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
@@ -157,13 +159,24 @@ impl KvStore for RocksKvStore {
         crate::metrics::collect(self.current().db(), &self.options.0)
     }
 
-    fn write(&self, batch: WriteBatch) -> Result<(), Error> {
+    fn write(&self, mut batch: WriteBatch) -> Result<(), Error> {
+        // The memtable searches from its previous insertion. The sort is stable, so the last write to a key still wins.
+        batch.ops.sort_by(
+            |(WriteOp::Put(one, _) | WriteOp::Delete(one)), (WriteOp::Put(other, _) | WriteOp::Delete(other))| {
+                one.cmp(other)
+            },
+        );
         let doing = "writing";
         let _writer = self.lock_writer()?;
         let mut steps = rocksdb::WriteBatch::default();
+        let generation = self.current();
+        let sequence = generation.db().latest_sequence_number();
         for op in &batch.ops {
             match op {
-                WriteOp::Put(key, value) => steps.put(key, value),
+                WriteOp::Put(key, value) => {
+                    lock(&generation.gaps).note_put(key, sequence);
+                    steps.put(key, value);
+                }
                 WriteOp::Delete(key) => steps.delete(key),
             }
         }
@@ -171,7 +184,7 @@ impl KvStore for RocksKvStore {
         self.directory.check_files(doing)?;
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        self.failures.accepted(doing, self.current().db().write_opt(steps, &options))
+        self.failures.accepted(doing, generation.db().write_opt(steps, &options))
     }
 
     fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>) -> Result<(), Error> {
@@ -207,10 +220,7 @@ impl KvStore for RocksKvStore {
     }
 
     fn with_view(&self, f: &mut dyn FnMut(&dyn KvView) -> Result<(), Error>) -> Result<bool, Error> {
-        let generation = self.current();
-        let snapshot = generation.db().snapshot();
-        f(&View { db: generation.db(), snapshot: Some(&snapshot), failures: &self.failures })?;
-        Ok(true)
+        self.look(|view| f(&view)).map(|()| true)
     }
 
     /// Compacts the table files, one key range at a time.
@@ -280,84 +290,4 @@ fn pointer(number: u64) -> String {
     let number = format!("{number:016x}");
     let sum = checksum(&[number.as_bytes()]);
     format!("{number} {sum:08x}\n")
-}
-
-/// A generation, as it is or as it was when the snapshot was taken.
-struct View<'a> {
-    db: &'a DB,
-    snapshot: Option<&'a Snapshot<'a>>,
-    failures: &'a Failures,
-}
-
-impl View<'_> {
-    fn at(&self, mut options: ReadOptions) -> ReadOptions {
-        if let Some(snapshot) = self.snapshot {
-            options.set_snapshot(snapshot);
-        }
-        options
-    }
-
-    fn collect(
-        &self,
-        mut found: DBRawIterator<'_>,
-        limit: usize,
-        bytes_max: usize,
-        direction: Direction,
-    ) -> Result<Vec<(Bytes, Bytes)>> {
-        let (mut out, mut bytes) = (Vec::new(), 0);
-        while let Some((key, value)) = found.item() {
-            out.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-            bytes += key.len() + value.len();
-            match direction {
-                // One more step could cross any number of deleted keys.
-                _ if out.len() == limit || bytes >= bytes_max => break,
-                Direction::Forward => found.next(),
-                Direction::Backward => found.prev(),
-            }
-        }
-        // An iterator that meets damage ends as if there were no more.
-        self.failures.read("reading a range", found.status())?;
-        Ok(out)
-    }
-}
-
-impl KvView for View<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let found = self.db.get_pinned_opt(key, &self.at(ReadOptions::default()));
-        Ok(self.failures.read("reading a key", found)?.map(|value| Bytes::copy_from_slice(&value)))
-    }
-
-    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        self.scan_within(range, limit, usize::MAX, direction)
-    }
-
-    fn scan_within(
-        &self,
-        range: KeyRange<'_>,
-        limit: usize,
-        bytes: usize,
-        direction: Direction,
-    ) -> Result<Vec<(Bytes, Bytes)>> {
-        if range.is_empty() || limit == 0 {
-            return Ok(Vec::new());
-        }
-        // RocksDB's bounds include the first and exclude the last; a key's next one is the key and a zero.
-        let after = |key: &[u8]| [key, &[0]].concat();
-        let from = match range.start {
-            Bound::Included(key) => Some(key.to_vec()),
-            Bound::Excluded(key) => Some(after(key)),
-            Bound::Unbounded => None,
-        };
-        let before = match range.end {
-            Bound::Included(key) => Some(after(key)),
-            Bound::Excluded(key) => Some(key.to_vec()),
-            Bound::Unbounded => None,
-        };
-        let mut found = self.db.raw_iterator_opt(self.at(bounded(from, before)));
-        match direction {
-            Direction::Forward => found.seek_to_first(),
-            Direction::Backward => found.seek_to_last(),
-        }
-        self.collect(found, limit, bytes, direction)
-    }
 }

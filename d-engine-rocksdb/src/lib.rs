@@ -21,6 +21,7 @@ mod backend;
 mod crc32c;
 mod directory;
 mod error;
+mod gaps;
 mod generation;
 mod kv_store;
 mod log_database;
@@ -35,6 +36,7 @@ mod options;
 mod reclaim;
 mod scrub;
 mod tuning;
+mod view;
 
 pub use backend::RocksDb;
 pub use kv_store::RocksKvStore;

@@ -76,6 +76,8 @@ pub(crate) fn data(cache_bytes: usize, given: &BackendOptions) -> Result<Options
     let mut options = common(false);
     options.set_memtable_prefix_bloom_ratio(0.02);
     options.set_memtable_whole_key_filtering(true);
+    // Random writes make each compaction of level 0 rewrite all of the next level.
+    options.set_level_zero_file_num_compaction_trigger(8);
     // Spreads the writeback of a table file, so that the log's fsyncs do not wait for all of it.
     options.set_bytes_per_sync(1 << 20);
     let mut options = tuning::apply(options, given)?;

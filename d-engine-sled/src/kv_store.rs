@@ -122,6 +122,10 @@ impl KvStore for SledKvStore {
         self.current().scan_within(range, limit, bytes, direction)
     }
 
+    fn is_congested(&self) -> bool {
+        self.current().is_congested()
+    }
+
     fn flush(&self) -> Result<()> {
         self.current().flush()
     }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use d_engine_core::sync::{read_lock, write_lock};
+use d_engine_core::sync::{lock, read_lock, write_lock};
 use d_engine_core::{Direction, Error, KeyRange, KvStore, Result, WriteBatch, WriteOp};
 use sled::Tree;
 
@@ -14,6 +15,9 @@ use crate::journal::Journal;
 
 const META: &str = "meta";
 const GENERATION: &str = "generation";
+/// A write that waits longer for the readers makes the store congested for [`CONGESTED_FOR`].
+const WAIT_MAX: Duration = Duration::from_millis(1);
+const CONGESTED_FOR: Duration = Duration::from_secs(2);
 
 /// The pairs in one database.
 ///
@@ -26,6 +30,7 @@ pub(crate) struct Trees {
     meta: Tree,
     journal: Journal,
     writer: Mutex<()>,
+    congested_until: Mutex<Instant>,
     pub(crate) database: Database,
 }
 
@@ -47,7 +52,14 @@ impl Trees {
         generation::remove_others(&database, number)?;
         let current = Generation::open(&database, number)?;
         let journal = Journal::open(&database, |(key, stored)| current.apply(&database, key, stored.as_ref()))?;
-        Ok(Self { current: RwLock::new(current), meta, journal, writer: Mutex::new(()), database })
+        Ok(Self {
+            current: RwLock::new(current),
+            meta,
+            journal,
+            writer: Mutex::new(()),
+            congested_until: Instant::now().into(),
+            database,
+        })
     }
 
     fn current(&self) -> RwLockReadGuard<'_, Generation> {
@@ -55,7 +67,11 @@ impl Trees {
     }
 
     fn current_mut(&self) -> RwLockWriteGuard<'_, Generation> {
-        write_lock(&self.current)
+        let (asked, current) = (Instant::now(), write_lock(&self.current));
+        if asked.elapsed() > WAIT_MAX {
+            *lock(&self.congested_until) = Instant::now() + CONGESTED_FOR;
+        }
+        current
     }
 
     fn lock_writer(&self) -> Result<MutexGuard<'_, ()>> {
@@ -154,6 +170,10 @@ impl KvStore for Trees {
         // Done already; a failure has poisoned the store, and the next open removes the tree.
         let _ = generation::remove_others(&self.database, old + 1);
         Ok(())
+    }
+
+    fn is_congested(&self) -> bool {
+        Instant::now() < *lock(&self.congested_until)
     }
 
     fn flush(&self) -> Result<(), Error> {

@@ -13,6 +13,8 @@ use d_engine_core::{Direction, Error, KeyRange, KvStore, KvView, Result};
 pub(super) const OVERHEAD_BYTES: usize = 128;
 /// A scan that finds only new keys continues in growing steps, up to this many pairs.
 const STEP_MAX: usize = 1_024;
+/// A store without views may block writes during a scan.
+const CONGESTED_STEP_MAX: usize = 32;
 
 pub(super) struct UndoView {
     store: Arc<dyn KvStore>,
@@ -115,6 +117,9 @@ impl KvView for UndoView {
             }
             if rest.is_empty() || limit == 0 {
                 return Ok(found);
+            }
+            if self.store.is_congested() {
+                step = step.min(CONGESTED_STEP_MAX);
             }
             let mut page = self.store.scan_within(rest, step, bytes_max.max(1), direction)?;
             let past = self.past()?;

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
+use std::sync::Mutex;
 
 use d_engine_core::directory::{FORMAT, OpenDirectory, parent_of};
 use d_engine_core::{Checkpoints, Error, KvStore as _, KvView, Result};
@@ -40,6 +41,6 @@ impl Checkpoints for RocksKvStore {
         self.directory.label_for_checkpoints()?;
         let failures = Failures::of(&OpenDirectory::at(dir));
         let db = failures.read("opening the checkpoint", DB::open_for_read_only(&self.options.0, dir, false))?;
-        f(&View { db: &db, snapshot: None, failures: &failures })
+        f(&View::of(&db, &Mutex::default(), &failures))
     }
 }

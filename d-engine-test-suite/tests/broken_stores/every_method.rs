@@ -128,6 +128,7 @@ spy! { KvStore on MemKvStore {
     replace_all_unflushed(sorted: &mut dyn Iterator<Item = Result<Pair>>) -> Result<()>;
     flush() -> Result<()>;
     never_waits() -> bool;
+    is_congested() -> bool;
     copies_short_values() -> bool;
     get_many(keys: &[Bytes]) -> Result<Vec<Option<Bytes>>>;
     store_metrics() -> Vec<StoreMetric>;

@@ -84,6 +84,8 @@ impl Model for Histories<'_> {
                     let mut probe = Probe::new(random.bool());
                     let scrubbed = store.0.scrub(&mut probe);
                     probe.judge("scrub()", scrubbed)?;
+                    // Either result is valid, but asking must change nothing.
+                    store.0.is_congested();
                     crate::model::metrics::check(&store.0.store_metrics())?;
                     calls.push("reclaim_space(0)".into());
                     WHY.ok("reclaim_space(0)", store.0.reclaim_space(0, &|| false))?;
