@@ -171,7 +171,7 @@ pub enum MembershipError {
     /// The new member belongs to another cluster.
     #[error(
         "node {node} at {} belongs to cluster {theirs}, not to this cluster ({ours}); restart that node with \
-         --join and an empty data directory",
+         an empty data directory, and with this cluster in --seeds or --join",
         crate::printable(.address)
     )]
     OtherCluster {

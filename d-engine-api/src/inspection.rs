@@ -22,6 +22,8 @@ pub struct Inspection {
     pub certificate_notices: Vec<String>,
     /// The error of the last snapshot attempt, if it failed.
     pub snapshot_failure: Option<String>,
+    /// One message for each seed that belongs to another cluster.
+    pub foreign_seeds: Vec<String>,
 }
 
 /// A host and the resource usage of one process on it.

@@ -110,7 +110,7 @@ pub struct AppReport {
     pub process: u64,
 }
 
-/// The feature level of a member, as another member knows it.
+/// The feature level and limits of a member, as another member knows them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct MemberLevel {
@@ -122,12 +122,16 @@ pub struct MemberLevel {
     pub level: u32,
     /// Whether the member has connected to the reporting node since that node started.
     pub is_first_hand: bool,
+    /// The sizes that the member's stores accept, as it has last reported them.
+    pub store_limits: d_engine_core::StoreLimits,
+    /// The member's memory quota, if it has reported one.
+    pub quota_bytes: Option<u64>,
 }
 
 impl MemberLevel {
     /// Creates a level that is not known first hand.
     pub fn new(node: u64, incarnation: u128, level: u32) -> Self {
-        Self { node, incarnation, level, is_first_hand: false }
+        Self { node, incarnation, level, ..Self::default() }
     }
 }
 

@@ -17,7 +17,7 @@ use crate::node::Node;
 use crate::open::Parts;
 use crate::transport::in_process::LocalRouter;
 use crate::util::clock::{BootClock, Clock};
-use crate::{NodeConfig, StartupError, discovery, repair};
+use crate::{NodeConfig, StartupError, repair, standing};
 
 /// Configures and starts a [`Node`]. Created by [`Node::builder`].
 ///
@@ -288,22 +288,15 @@ impl Assembled {
             let mut attempts = repair::Attempts::default();
             loop {
                 parts = repair::open(parts, &config, router.as_ref(), &notice).await?;
-                if let Some(member) = repair::check_founder(&parts, &config, router.as_ref(), &notice).await? {
-                    tracing::warn!(member, "an existing cluster lists this node, so it does not bootstrap a new one");
-                    config.cluster.join = Some(member);
-                }
                 let engine = parts.backend.map(|backend| Engine::named(backend.name));
                 config.storage.engine = config.storage.engine.or(engine);
                 parts.hold_dir(&config)?;
                 let (closed, store_dirs) = (parts.closed(), parts.store_dirs.clone());
                 let (storage, machine) = parts.finish(&config)?;
                 let started = async {
-                    let config =
-                        discovery::resolve(&config, &storage, closed.dir.as_ref(), router.as_ref(), &notice).await?;
-                    #[cfg(feature = "server")]
-                    notice.hide().await;
-                    start(Setup {
-                        config,
+                    let mut setup = Setup {
+                        config: config.clone(),
+                        layout: standing::Layout::of(&config),
                         dir: closed.dir.clone(),
                         store_dirs,
                         expected: expected.clone(),
@@ -314,8 +307,11 @@ impl Assembled {
                         router: router.clone(),
                         clock: Arc::clone(&clock),
                         disk_delay: disk_delay.clone(),
-                    })
-                    .await
+                    };
+                    setup.config = standing::start::resolve(&setup, &notice).await?;
+                    #[cfg(feature = "server")]
+                    notice.hide().await;
+                    start(setup).await
                 };
                 let error = match started.await {
                     Ok((core, shutdown)) => return Ok(Node::new(core, shutdown, declared)),

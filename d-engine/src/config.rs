@@ -13,7 +13,6 @@ mod compression;
 mod credentials;
 mod engine;
 mod etcd;
-mod file;
 mod implausible;
 mod key;
 mod keys;
@@ -21,17 +20,14 @@ mod keys;
 mod listeners;
 mod load;
 mod memory;
-mod nearest;
 mod options;
 mod problem;
 mod sections;
 mod seeds;
 mod shared;
 mod snapshot_entries;
-mod syntax_hints;
 mod template;
 mod tls;
-mod unit;
 mod value;
 
 use std::path::PathBuf;
@@ -184,6 +180,14 @@ impl NodeConfig {
     #[must_use]
     pub fn join(mut self, address: impl Into<String>) -> Self {
         self.cluster.join = Some(address.into());
+        self
+    }
+
+    /// Sets `cluster.new`, so that a first start does not wait for calls from an existing cluster. Intended for tests, and for
+    /// programs that know that they are creating the cluster.
+    #[must_use]
+    pub fn new_cluster(mut self) -> Self {
+        self.cluster.new = true;
         self
     }
 

@@ -14,17 +14,15 @@ use d_engine_api::FailureKind;
 use d_engine_core::command::unix_time_ms;
 use d_engine_core::{Error, Remedy, Result};
 
+use crate::config::parse_cluster_id;
+pub(crate) use crate::data_dir::files::DAMAGED;
+pub(crate) use crate::data_dir::files::REPAIR;
+use crate::data_dir::files::REPAIR_CLUSTER;
 use crate::util::fs::{io_error, replace, sync_dir};
 use crate::util::threads::catch;
 pub(crate) use confirm::{REREAD_INTERVAL, patience, read_patiently};
 pub(crate) use failed_apply::FailedApply;
 pub(crate) use journal::{Journal, Method, Repair};
-
-/// The name of the [`Marker`]'s file.
-pub(crate) const REPAIR: &str = "REPAIR";
-
-/// The subdirectory that has a folder of damaged files for each repair, named after [`Marker::at_s`].
-pub(crate) const DAMAGED: &str = "damaged";
 
 /// What is wrong with a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,6 +67,8 @@ pub(crate) struct Marker {
     /// The repair began with [`Damage::Diverged`], which later stages do not show.
     pub(crate) has_diverged: bool,
     pub(crate) why: String,
+    /// The cluster that the node is rejoining, or 0 if that is unknown. It has its own file, which earlier versions ignore.
+    pub(crate) cluster: u128,
 }
 
 const VERSION: &str = "d-engine repair 1";
@@ -93,6 +93,7 @@ impl Marker {
             at_s: unix_time_ms() / 1000,
             peers: Vec::new(),
             was_voter: false,
+            cluster: 0,
             has_diverged: stage == Stage::Found(Damage::Diverged),
             why: why.replace(char::is_control, " "),
         }
@@ -121,30 +122,43 @@ impl Marker {
     }
 
     /// The marker of an empty directory whose cluster has members at `peers`.
-    pub(crate) fn emptied(peers: Vec<String>) -> Self {
-        Self { peers, ..Self::new(Stage::Rejoining, "the data directory was empty") }
+    pub(crate) fn emptied(cluster: u128, peers: Vec<String>) -> Self {
+        Self { cluster, peers, ..Self::new(Stage::Rejoining, "the data directory was empty") }
     }
 
     /// Reads the marker of `dir`. One that is itself damaged demands the most thorough repair.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>> {
         let path = dir.join(REPAIR);
         match fs::read(&path) {
-            Ok(bytes) => Ok(Some(Self::decode(&String::from_utf8_lossy(&bytes)).unwrap_or_else(|| {
-                Self::new(Stage::Found(Damage::Lost), &format!("damaged data: {} cannot be parsed", path.display()))
-            }))),
+            Ok(bytes) => Ok(Some(
+                Self::decode(&String::from_utf8_lossy(&bytes)).map(|it| it.with_cluster(dir)).unwrap_or_else(|| {
+                    Self::new(Stage::Found(Damage::Lost), &format!("damaged data: {} cannot be parsed", path.display()))
+                }),
+            )),
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
             Err(error) => Err(io_error("reading", &path)(error)),
         }
     }
 
+    /// The time ties the file to one marker, because earlier versions do not remove it.
+    fn with_cluster(self, dir: &Path) -> Self {
+        let text = fs::read_to_string(dir.join(REPAIR_CLUSTER)).unwrap_or_default();
+        let cluster = text.strip_prefix(&format!("version 1\n{} ", self.at_s)).and_then(parse_cluster_id);
+        Self { cluster: cluster.unwrap_or(0), ..self }
+    }
+
     /// Replaces the marker of `dir`, atomically and durably.
     pub(crate) fn write(&self, dir: &Path) -> Result<()> {
+        if self.stage == Stage::Rejoining && self.cluster != 0 {
+            replace(&dir.join(REPAIR_CLUSTER), &format!("version 1\n{} {:032x}\n", self.at_s, self.cluster))?;
+        }
         replace(&dir.join(REPAIR), &self.encode())
     }
 
     /// Removes the marker of `dir` durably, if there is one.
     pub(crate) fn remove(dir: &Path) -> Result<()> {
         let path = dir.join(REPAIR);
+        let _ = fs::remove_file(dir.join(REPAIR_CLUSTER));
         match fs::remove_file(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error("removing", &path)(error)),
             _ => sync_dir(dir),
@@ -174,7 +188,7 @@ impl Marker {
         let has_diverged = has_diverged
             || stage == Stage::Found(Damage::Diverged)
             || FailureKind::of_text(why) == FailureKind::Diverged;
-        Some(Self { stage, at_s: at_s.parse().ok()?, peers, was_voter, has_diverged, why: why.to_owned() })
+        Some(Self { stage, at_s: at_s.parse().ok()?, peers, was_voter, has_diverged, why: why.to_owned(), cluster: 0 })
     }
 }
 

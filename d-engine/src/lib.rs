@@ -127,7 +127,6 @@ pub mod config;
 mod consensus;
 mod damage;
 mod data_dir;
-mod discovery;
 mod disk;
 mod error;
 mod event_loop;
@@ -142,6 +141,7 @@ mod repair;
 #[cfg(feature = "embedded")]
 mod shortcuts;
 mod snapshots;
+mod standing;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod transport;

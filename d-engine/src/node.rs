@@ -15,6 +15,7 @@ use d_engine_raft::NodeId;
 use tokio::sync::watch;
 
 use crate::lifecycle::shutdown::Shutdown;
+use crate::node_core::tasks::checks;
 use crate::node_core::{Committed, NodeCore, Service};
 use crate::util::fs::size_on_disk;
 use crate::view::Leadership;
@@ -69,7 +70,7 @@ impl Node {
     /// Whether the node has failed because its cluster knows it under another ID, which the next start will use.
     #[doc(hidden)]
     pub fn has_wrong_id(&self) -> bool {
-        self.core().in_cluster(|cluster| cluster.has_wrong_id)
+        matches!(self.core().standing.get(), crate::standing::Standing::WrongId(_))
     }
 
     /// Returns the listen address, or `None` if the node has no port.
@@ -371,7 +372,7 @@ impl Node {
     /// # Cancel safety
     /// Dropping the future does not cancel the check.
     pub async fn verify(&self) -> Result<CheckReport> {
-        self.core().verify().await
+        checks::verify(self.core()).await
     }
 
     /// Takes a snapshot of this node's state, waits until it is durable, and returns the id of the last entry that it includes.
@@ -424,7 +425,10 @@ impl Node {
                 match self.core().confirm_read(false).await {
                     Ok(()) => return Ok(()),
                     Err(ClientError::ShuttingDown) => return Err(ClientError::ShuttingDown.to_string()),
-                    Err(error) if self.core().view.failure().is_some() && !self.core().will_rejoin() => {
+                    Err(error)
+                        if self.core().view.failure().is_some()
+                            && !self.core().standing.will_rejoin(&self.core().config, &self.core().view) =>
+                    {
                         return Err(error.to_string());
                     }
                     // No leader within a call's deadline; this one's may be longer.

@@ -124,7 +124,7 @@ fn next_commands(set: &CertificateSet, hosts: &[String], joins: bool) -> Vec<Str
             Err(_) => format!("--listen 0.0.0.0:{port} --advertise {own}"),
         };
         let (id, cluster) = match joins {
-            true => ("N".to_owned(), "--join HOST:PORT".to_owned()),
+            true => ("N".to_owned(), "--seeds HOST:PORT".to_owned()),
             false => (id.to_string(), format!("--seeds {members}")),
         };
         format!("  d-engine serve --data n{id} --id {id} {place} {cluster} {}", set.serve_flags(host).join(" "))

@@ -32,7 +32,7 @@ pub(crate) enum Member {
         #[command(flatten)]
         client: ClientArguments,
     },
-    /// Adds a node that was started with `serve --join`, waits for it to catch up, and promotes it to voter
+    /// Adds a node that was started with --seeds or --join, waits for it to catch up, and promotes it to voter
     Add {
         /// ID of the new member
         node: u64,
@@ -131,6 +131,15 @@ async fn add(client: &ClientArguments, node: u64, operation: Operation, votes: b
         }
     };
     if !votes {
+        // A node that has added itself is promoted, whatever this command asks for.
+        let status = status_of_leader(&connection).await?;
+        if status.members.iter().any(|member| member.node == node && !member.is_learner()) {
+            let why = format!(
+                "node {node} is already a voter. To make it a learner, remove it, and restart it with an empty data \
+                 directory and --set cluster.learner=true"
+            );
+            return Err(Failure::new(why).next(format!("d-engine member remove {node}")));
+        }
         print_done(client.output, &format!("node {node} is a learner"), added.index);
         return Ok(());
     }
@@ -231,7 +240,7 @@ async fn address_of(connection: &Client, node: u64) -> Result<String, Failure> {
     member.map(|member| member.address).ok_or(MembershipError::UnknownMember { node }).or_try(CHECK)
 }
 
-/// Whether the new node has added itself with `--join`, so that only the old one remains to be removed.
+/// Whether the new node has added itself, so that only the old one remains to be removed.
 async fn has_joined_next_to(connection: &Client, old: u64, new: u64, address: &str) -> bool {
     status_of_leader(connection).await.is_ok_and(|status| {
         status.members.iter().any(|member| member.node == old)

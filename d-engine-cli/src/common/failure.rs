@@ -165,7 +165,7 @@ fn after_refused_change(why: &MembershipError) -> String {
     match why {
         MembershipError::OtherDirectory { node } => format!("d-engine member replace {node} {node}"),
         MembershipError::OtherCluster { .. } | MembershipError::Unreachable { .. } => {
-            "d-engine serve --data EMPTY_DIR --id N --listen IP:PORT --join HOST:PORT".to_owned()
+            "d-engine serve --data EMPTY_DIR --id N --listen IP:PORT --seeds HOST:PORT".to_owned()
         }
         MembershipError::QuorumLost { .. } | MembershipError::NotCaughtUp { .. } => "d-engine status".to_owned(),
         _ => "d-engine member list".to_owned(),

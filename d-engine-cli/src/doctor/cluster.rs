@@ -135,7 +135,7 @@ fn silent(node: &NodeView, name: &str, why: &str, evidence: &Evidence) -> Findin
         (Some(id), Some(_)) => finding
             .advice(
                 "restart the node, killing the process first if it is hung. If its data is lost, start the node with \
-                 an empty data directory and --join, then run:",
+                 an empty data directory and either --seeds or --join, then run:",
             )
             .next(format!("d-engine member replace {id} {id} {}", node.address)),
         _ => finding.advice("restart the node at the same address with its existing data directory"),
@@ -261,7 +261,7 @@ fn with_more_voters(finding: Finding, view: &ClusterView) -> Finding {
     let known = view.nodes.iter().find(|node| node.takes_part).map_or("HOST:PORT", |node| &node.address);
     finding
         .advice("add a node on another machine:")
-        .next(format!("d-engine serve --data n{new} --id {new} --listen IP:PORT --join {known}"))
+        .next(format!("d-engine serve --data n{new} --id {new} --listen IP:PORT --seeds {known}"))
 }
 
 const REPLICATION: &str = "replication";
@@ -347,7 +347,7 @@ fn machines(evidence: &Evidence) -> Vec<Finding> {
             .expected("a separate machine for each voter")
             .advice(
                 "this is fine for testing. In production, move the nodes one at a time: add a node on another \
-                machine (serve --join), then remove a node from this machine",
+                machine (serve --seeds), then remove a node from this machine",
             )
     });
     let mut findings: Vec<Finding> = shared.collect();

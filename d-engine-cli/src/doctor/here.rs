@@ -153,7 +153,7 @@ async fn names(config: &NodeConfig) -> Vec<Finding> {
         let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host);
         Some(
             Finding::problem(CHECK, format!("cannot resolve {host}: {why}"))
-                .expected("every host name in --peers, --join and --advertise resolves")
+                .expected("every host name in --seeds, --peers, --join and --advertise resolves")
                 .advice("correct the name, or add it to DNS or /etc/hosts. To verify that the name resolves:")
                 .next(format!("getent hosts {host}")),
         )

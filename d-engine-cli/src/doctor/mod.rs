@@ -131,6 +131,7 @@ fn judge(evidence: &Evidence) -> Vec<Finding> {
     findings.extend(snapshots::judge(evidence));
     findings.extend(notes::judge(&evidence.view));
     findings.extend(settings::judge(evidence));
+    findings.extend(settings::judge_seeds(evidence));
     findings.extend(security::certificates(evidence));
     findings.extend(access::judge(evidence));
     findings

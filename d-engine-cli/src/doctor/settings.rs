@@ -21,3 +21,11 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Finding> {
     let agree = evidence.view.notes().iter().all(|note| note.topic != CHECK);
     agree.then(|| Finding::ok(CHECK, format!("the cluster-wide settings are the same on {}", named(&compared))))
 }
+
+/// Reports the seeds that belong to another cluster.
+pub(super) fn judge_seeds(evidence: &Evidence) -> impl Iterator<Item = Finding> {
+    evidence.told().flat_map(|(node, told)| {
+        let warn = |why: &String| Finding::warning(CHECK, format!("{}: {why}", named(&[node.node]))).of([node.node]);
+        told.inspection.foreign_seeds.iter().map(warn)
+    })
+}

@@ -25,7 +25,7 @@ pub(crate) async fn add(call: &Call, request: pb::MemberAddRequest) -> Result<pb
         return Err(errors::PEER_URL_EXISTS.into());
     }
     let found = call.node.status_at(&address).await.map_err(|_| {
-        let how = "start the node before you add it: d-engine serve --id N --listen ADDRESS --join MEMBER";
+        let how = "start the node before you add it: d-engine serve --id N --listen ADDRESS --seeds MEMBER";
         errors::own(Code::FailedPrecondition, format!("cannot reach a node at {address}; {how}"))
     })?;
     operate(call, Operation::AddLearner { node: found.node, address, promote: !request.is_learner }).await?;

@@ -22,9 +22,9 @@ struct Call {
 }
 
 impl ForeignCallers {
-    /// Remembers `remote` if it belongs to another cluster. `to` is the ID that it has asked for.
+    /// Remembers `remote` if it belongs to another cluster, or if `to`, the ID that it has asked for, is not this node's.
     pub(super) fn note(&self, remote: &Hello, to: u64, local: &Hello) {
-        if remote.cluster == 0 || remote.cluster == local.cluster {
+        if remote.cluster == 0 || remote.cluster == local.cluster && [0, local.node].contains(&to) {
             return;
         }
         let call = Call { at: Instant::now(), hello: remote.clone(), has_asked_for_this_node: to == local.node };

@@ -14,10 +14,10 @@ use d_engine_core::command::AccessControl;
 use d_engine_core::platform::FileExt as _;
 use d_engine_core::{Entry, EntryKind, KvRequest, LogId, checksum};
 
+use crate::data_dir::files::ACCESS;
 use crate::util::os::Dir;
 use crate::util::sync::lock;
 
-const FILE_NAME: &str = "ACCESS";
 const VERSION: &str = "1";
 
 /// What a node knows about its floor.
@@ -68,7 +68,7 @@ impl AccessFloor {
             _ if cluster == 0 => Floor::Empty,
             Ok(_) => Floor::None,
             Err(error) => {
-                tracing::warn!(%error, "cannot read the file {FILE_NAME}; clients are refused until a leader responds");
+                tracing::warn!(%error, "cannot read the file {ACCESS}; clients are refused until a leader responds");
                 Floor::Lost
             }
         };
@@ -154,7 +154,7 @@ impl AccessFloor {
         let written = file.write();
         let was_unsaved = self.is_unsaved.swap(written.is_err(), Ordering::Relaxed);
         if let Some(error) = written.err().filter(|_| !was_unsaved) {
-            tracing::warn!(%error, "cannot write the file {FILE_NAME}; until a retry succeeds, a crash can undo access changes on this node");
+            tracing::warn!(%error, "cannot write the file {ACCESS}; until a retry succeeds, a crash can undo access changes on this node");
         }
     }
 }
@@ -167,7 +167,7 @@ impl FloorFile {
     /// Opens the directory and the file, which stays open so that a later write needs no file descriptor.
     fn read(&mut self, dir: &Path) -> io::Result<Option<(u128, LogId)>> {
         let dir = self.dir.insert(Dir::open(dir)?);
-        let file = match dir.open_file(FILE_NAME) {
+        let file = match dir.open_file(ACCESS) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => self.file.insert(opened?),
         };
@@ -181,7 +181,7 @@ impl FloorFile {
         let Some(dir) = &self.dir else { return Ok(()) };
         let file = match &mut self.file {
             Some(file) => file,
-            none => none.insert(dir.create_file(FILE_NAME)?),
+            none => none.insert(dir.create_file(ACCESS)?),
         };
         let text = encode(self.cluster, self.entry);
         file.write_all_at(text.as_bytes(), 0)?;
@@ -234,7 +234,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (dir, at) = (dir.path(), Floor::At { cluster: 7, entry: ENTRY });
         open(dir, 7, false).follow(7, ENTRY, off());
-        assert!(!dir.join(FILE_NAME).exists(), "a cluster without users has no file");
+        assert!(!dir.join(ACCESS).exists(), "a cluster without users has no file");
         let floor = open(dir, 7, false);
         floor.raise(7, ENTRY);
         floor.raise(7, LogId::new(3, 10));
@@ -250,7 +250,7 @@ mod tests {
     fn a_damaged_file_is_not_replaced_before_the_floor_is_known() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
-        std::fs::write(dir.join(FILE_NAME), "?".repeat(200)).unwrap();
+        std::fs::write(dir.join(ACCESS), "?".repeat(200)).unwrap();
         let floor = open(dir, 7, false);
         floor.raise(7, LogId::new(3, 10));
         assert_eq!(open(dir, 7, false).awaited(), Floor::Lost);

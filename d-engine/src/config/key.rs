@@ -1,9 +1,11 @@
 //! The description of one configuration key.
 
+mod unit;
+
 use super::keys::{KEYS, SECTIONS};
-use super::unit::Unit;
 use super::value::{SettingValue, Value};
 use super::{NodeConfig, TlsSection};
+use unit::Unit;
 
 /// The description of one configuration key: its name, meaning, type, unit, range and default.
 #[derive(Debug)]

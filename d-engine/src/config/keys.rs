@@ -72,6 +72,15 @@ sections! {
         ///
         /// A node with an empty data directory joins that cluster instead of bootstrapping a new one.
         join: Option<String> = None, PLAIN.like("10.0.0.1:9081").with(&["cluster.peers"]);
+        /// Join as a learner and stay one, instead of becoming a voter.
+        ///
+        /// Requires `join`, or `seeds` that do not include this node. The key has no effect on a node that is already a member.
+        learner: bool = false;
+        /// Declare that the cluster is new, so that its first start does not wait for calls from an existing one.
+        ///
+        /// Use it in tests, or for one start only. If it stays set and the initial members lose their data, they can bootstrap a
+        /// second cluster next to the members that joined later.
+        new: bool = false;
         /// Allow a node whose storage can lose data in a power failure to vote in a multi-node cluster.
         ///
         /// Such a node can lose its votes and log entries, which can cause the cluster to lose acknowledged writes.

@@ -1,18 +1,33 @@
 //! Reads a configuration in layers: file < environment < overrides. Collects every error before it gives up.
 
+mod file;
+mod nearest;
+mod syntax_hints;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use super::file::File;
 use super::key::{Key, key, keys, section_about};
-use super::nearest::nearest;
 use super::options::{OPTIONS, option_name};
 use super::problem::Place;
 use super::value::Value;
 use super::{ConfigErrors, ConfigProblem, IdOrigin, NodeConfig, StorageOptions};
 use crate::util::text::decode;
+use file::File;
+use nearest::nearest;
 
 const ENVIRONMENT_PREFIX: &str = "D_ENGINE__";
+/// The keys that tie a node to its cluster. Templates turn an unset variable into an empty one, which must not erase them.
+const IDENTIFYING: [&str; 8] = [
+    "cluster.id",
+    "cluster.join",
+    "cluster.peers",
+    "cluster.seeds",
+    "node.advertise",
+    "node.data_dir",
+    "node.identity_file",
+    "node.listen",
+];
 
 /// A setting with its effective value and the source of that value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -169,7 +184,15 @@ impl Loader {
             let place = place.begin(key.chars().count());
             return self.problems.push(ConfigProblem::new(name, unknown(name)).at(Some(place)));
         };
+        let is_blank = matches!((value, &place), (Value::Text(text), Place::Environment { .. }) if text.trim_matches([' ', '\t', '\r', '\n', ',']).is_empty());
+        let before = key.shown(&self.config);
         match key.set(&mut self.config, value) {
+            Ok(()) if is_blank && IDENTIFYING.contains(&key.name) && key.shown(&self.config) != before => {
+                let why =
+                    format!("is empty in the environment, which would erase its value, {before}; unset the variable");
+                self.unread.insert(key.name);
+                self.problems.push(ConfigProblem::new(key.name, why).at(Some(place)));
+            }
             Ok(()) => {
                 self.unread.remove(key.name);
                 self.places.insert(key.name.to_owned(), place);
@@ -261,6 +284,19 @@ mod tests {
         assert_eq!(origin("node.listen"), Origin::Environment("D_ENGINE__NODE__LISTEN".into()));
         assert_eq!(origin("raft.clock_drift_ppm"), Origin::File(5));
         assert_eq!(origin("raft.heartbeat_interval_ms"), Origin::Default);
+    }
+
+    #[test]
+    fn an_empty_variable_does_not_erase_what_ties_a_node_to_its_cluster() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "node.data_dir = '/volume'\ncluster.seeds = ['a:1']").unwrap();
+        let load = |variable, value| NodeConfig::load(Some(file.path()), pairs(&[(variable, value)]), []);
+        for (variable, value) in
+            [("D_ENGINE__CLUSTER__SEEDS", ""), ("D_ENGINE__CLUSTER__SEEDS", ",,"), ("D_ENGINE__NODE__DATA_DIR", "")]
+        {
+            assert!(load(variable, value).unwrap_err().to_string().contains(variable), "{variable}={value}");
+        }
+        assert!(load("D_ENGINE__CLUSTER__JOIN", "").is_ok(), "there is nothing to erase");
     }
 
     #[test]

@@ -10,9 +10,9 @@ use std::path::Path;
 use d_engine_core::Result;
 
 use super::{Damage, Marker, REPAIR, Stage};
+use crate::data_dir::files::DISMISSED;
 use crate::util::fs::{io_error, replace, sync_dir};
 
-const DISMISSED: &str = "REPAIR_DISMISSED";
 const REMEMBERED_S: u64 = 24 * 3600;
 
 impl Damage {

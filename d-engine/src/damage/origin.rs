@@ -12,10 +12,10 @@ use d_engine_core::directory::OpenDirectory;
 use d_engine_core::{Membership, Result};
 use tokio::sync::watch;
 
+pub(crate) use crate::data_dir::files::ORIGIN;
 use crate::util::fs::replace;
 use crate::util::sync::lock;
 
-pub(crate) const ORIGIN: &str = "ORIGIN";
 const VERSION: &str = "d-engine origin 1";
 const UNKNOWN: u128 = 0;
 

@@ -25,7 +25,6 @@ pub(crate) fn founded(random: u128, now_ms: u64) -> u128 {
 }
 
 /// Returns whether `ours` was founded by empty nodes, and `theirs` is older or has no time.
-#[cfg(any(test, feature = "server"))]
 pub(crate) fn is_founded_after(ours: u128, theirs: u128) -> bool {
     let time = |id: u128| (sealed(id) == id).then_some(id & TIME);
     theirs != 0 && time(ours) > time(theirs)

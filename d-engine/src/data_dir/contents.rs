@@ -6,13 +6,10 @@ use std::fs::{self, File};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use super::machine_name::MACHINE;
+use super::files::{KV, MACHINE, Role, SEAL, role_of};
 use crate::StartupError;
 use crate::util::text::is_utf16;
 
-/// What a node rebuilds from its log or has set aside, and a directory that the file system owns.
-const SKIPPED: &[&str] =
-    &[crate::damage::DAMAGED, "kv", super::stale::STALE, super::seal::SEAL, "snapshots", "lost+found"];
 const DATA_EXTENSIONS: &[&str] = &["db", "mdb", "redb", "sqlite", "sqlite3", "sst", "wal"];
 const OTHER_EXTENSIONS: &[&str] = &[
     "archive", "bz2", "cer", "crl", "crt", "deb", "der", "gpg", "gz", "jks", "key", "keystore", "log", "p12", "pdf",
@@ -48,9 +45,7 @@ fn find_data(root: PathBuf) -> Option<PathBuf> {
         for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
             left = left.checked_sub(1)?;
             let (name, path) = (entry.file_name(), entry.path());
-            let is_skipped = name
-                .to_str()
-                .is_some_and(|name| name.starts_with('.') || name.starts_with("kv.damaged") || SKIPPED.contains(&name));
+            let is_skipped = name.to_str().is_some_and(is_skipped);
             match entry.file_type() {
                 Ok(kind) if kind.is_dir() && !is_skipped => dirs.push(path),
                 Ok(kind) if kind.is_file() && !is_skipped && is_data(&path) => return Some(path),
@@ -59,6 +54,13 @@ fn find_data(root: PathBuf) -> Option<PathBuf> {
         }
     }
     None
+}
+
+/// What a node rebuilds from its log or has set aside, and a directory that the file system owns.
+fn is_skipped(name: &str) -> bool {
+    name.starts_with('.')
+        || [KV, SEAL, "lost+found"].contains(&name)
+        || matches!(role_of(name), Some(Role::Aside | Role::Snapshots))
 }
 
 fn is_data(path: &Path) -> bool {

@@ -9,9 +9,9 @@ use std::path::Path;
 use d_engine_core::{Error, Result};
 
 use crate::config::Engine;
+pub(crate) use crate::data_dir::files::ENGINE;
 use crate::util::fs::{io_error, make_dir_all, private, replace, sync_dir};
 
-pub(crate) const ENGINE: &str = "ENGINE";
 /// The subdirectories of `log` that identify the engine of a directory without a label.
 const LOGS: &[(&str, Engine)] = &[("rocksdb", Engine::Rocksdb), ("sled", Engine::Sled), ("wal", Engine::File)];
 

@@ -15,12 +15,12 @@ use tokio::runtime::Handle;
 
 use crate::StartupError;
 use crate::apply::machine::answers_key_value_queries;
+pub(crate) use crate::data_dir::files::MACHINE;
 use crate::error::StartupStep;
 use crate::snapshots::store::SnapshotStore;
 use crate::util::fs::{io_error, replace};
 use crate::util::text;
 
-pub(crate) const MACHINE: &str = "MACHINE_NAME";
 const NAME_LEN_MAX: usize = 64;
 /// How much of the log is read to classify a directory without a name.
 const SAMPLE_BYTES: usize = 64 << 10;

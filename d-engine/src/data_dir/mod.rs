@@ -3,10 +3,10 @@
 pub(crate) mod cluster_id;
 pub(crate) mod contents;
 pub(crate) mod engine_name;
+pub(crate) mod files;
 pub(crate) mod identity_file;
 pub(crate) mod machine_name;
-pub(crate) mod member_levels;
-pub(crate) mod member_limits;
+pub(crate) mod members;
 pub(crate) mod quarantine;
 pub(crate) mod renewed;
 pub(crate) mod repair_marker;

@@ -10,9 +10,8 @@ use std::path::PathBuf;
 use d_engine_core::directory::OpenDirectory;
 use d_engine_core::platform;
 
+use crate::data_dir::files::RESERVE;
 use crate::host::room::{Margins, Volume};
-
-const RESERVE: &str = "RESERVE";
 
 /// The bytes that the reserve of `dir` holds.
 pub(crate) fn held(dir: &OpenDirectory) -> u64 {

@@ -10,12 +10,9 @@ use std::path::Path;
 use d_engine_core::Result;
 
 use crate::StartupError;
+pub(crate) use crate::data_dir::files::REPLACED;
+pub(crate) use crate::data_dir::files::RESTORING;
 use crate::util::fs::{io_error, private, sync_dir};
-
-/// The directory is being made from an archive or from another directory, and is not complete.
-pub(crate) const RESTORING: &str = "RESTORING";
-/// Another directory has been made from this one and takes its place.
-pub(crate) const REPLACED: &str = "REPLACED";
 
 /// Refuses a directory with a marker.
 pub(crate) fn check(dir: &Path) -> Result<(), StartupError> {

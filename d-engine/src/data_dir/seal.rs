@@ -14,9 +14,9 @@ use std::path::Path;
 use d_engine_core::{Error, Result, checksum, seal, unseal};
 
 use super::stale::{KV, contents};
+pub(crate) use crate::data_dir::files::SEAL;
 use crate::util::fs::{io_error, replace, sync_dir, sync_file};
 
-pub(crate) const SEAL: &str = "KV_CLOSED";
 const VERSION: u8 = 1;
 const STEP_BYTES: u64 = 1 << 20;
 

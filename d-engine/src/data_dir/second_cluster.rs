@@ -8,13 +8,11 @@ use std::path::Path;
 
 use crate::StartupError;
 use crate::config::parse_cluster_id;
+use crate::data_dir::files::SECOND_CLUSTER;
 use crate::data_dir::restore_marker;
 use crate::error::StartupStep;
 use crate::util::fs::io_error;
 
-const SECOND_CLUSTER: &str = "SECOND_CLUSTER";
-
-#[cfg(feature = "server")]
 pub(crate) fn mark(dir: &Path, cluster: u128, why: &str) -> d_engine_core::Result<()> {
     crate::util::fs::replace(&dir.join(SECOND_CLUSTER), &format!("{cluster:032x}\n{why}\n"))
 }

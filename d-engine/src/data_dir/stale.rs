@@ -10,10 +10,10 @@ use d_engine_raft::StartError;
 
 use super::volume;
 use crate::StartupError;
+pub(crate) use crate::data_dir::files::KV;
+pub(crate) use crate::data_dir::files::STALE;
 use crate::util::fs::{io_error, parent, sync_dir};
 
-pub(crate) const KV: &str = "kv";
-pub(crate) const STALE: &str = "kv.stale";
 /// Collects the files inside `kv`, and becomes [`STALE`] once it has all of them.
 const COLLECTING: &str = "kv.stale.tmp";
 

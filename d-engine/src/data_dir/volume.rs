@@ -13,11 +13,12 @@ use std::path::{Path, PathBuf};
 use d_engine_core::directory::copy_dir;
 use d_engine_core::{Error, Result, platform};
 
+use super::files::{KV, LOG, SNAPSHOTS, STATE};
 use crate::util::fs::{io_error, make_dir_all, parent, sync_dir, sync_file};
 use crate::util::os::{is_mount_point, is_same_directory, link_directory};
 
 /// The subdirectories of a data directory in which the node opens stores.
-pub(crate) const STORES: [&str; 4] = ["log", "kv", "state", "snapshots"];
+pub(crate) const STORES: [&str; 4] = [LOG, KV, STATE, SNAPSHOTS];
 const ASIDE: &str = ".aside";
 /// Collects a store's files in [`ASIDE`] until it has all of them.
 const MOVING: &str = "moving";

@@ -8,12 +8,12 @@ use std::time::Duration;
 use d_engine_api::Directory;
 use d_engine_core::platform;
 
+use crate::data_dir::files::LOG;
 use crate::util::fs::size_on_disk;
 use crate::util::os::disk_space;
 
 /// What a data directory holds.
 const PARTS: [&str; 3] = ["log", "kv", "snapshots"];
-const LOG: &str = "log";
 /// File systems on which files are lost at the end of a machine or a container, or whose syncs depend on others: the numbers of
 /// statfs(2).
 #[cfg(target_os = "linux")]

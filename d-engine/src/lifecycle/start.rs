@@ -34,8 +34,8 @@ use crate::event_loop::{Bounds, EventLoop};
 use crate::metrics::Work;
 use crate::node_core::tasks::{self, Scrubbed, Startup};
 use crate::node_core::{self, NodeCore, Service};
+use crate::standing::{Layout, survey::Others, task::Task};
 use crate::transport::in_process::{InProcess, LocalRouter};
-use crate::transport::others::Others;
 use crate::transport::{Alone, Transport};
 #[cfg(feature = "server")]
 use crate::transport::{connector::Connector, tcp::Tcp};
@@ -47,6 +47,8 @@ use crate::{NodeConfig, StartupError};
 /// What a node is started with, checked.
 pub(crate) struct Setup {
     pub(crate) config: NodeConfig,
+    /// As declared, before the start has resolved the seeds.
+    pub(crate) layout: Layout,
     /// The data directory in which the stores were opened. A volatile node has none.
     pub(crate) dir: Option<OpenDirectory>,
     /// The subdirectories in which a built-in engine has opened the stores.
@@ -74,6 +76,7 @@ pub(crate) fn start(setup: Setup) -> BoxFuture<'static, Started> {
 async fn run(setup: Setup) -> Started {
     let Setup {
         mut config,
+        layout,
         dir,
         store_dirs,
         expected,
@@ -147,15 +150,11 @@ async fn run(setup: Setup) -> Started {
         view.holds.add_for_backup(config.backup.backlog_bytes);
     }
     let work = Arc::new(Work::default());
-    let is_networked = listener.is_some();
     let rejoining = recovered.repair.filter(|marker| marker.stage == Stage::Rejoining);
     let may_rejoin = rejoining.is_some() || config.repair.automatic && view.status().identity.cluster == 0;
-    let others = may_rejoin.then(|| Others::new(&config, router.clone())).transpose()?;
-    let asks_seeds = config.has_seeds() && view.status().identity.cluster == 0;
-    let seeds = asks_seeds.then(|| Others::new(&config, router.clone())).transpose()?;
     let node = Arc::new_cyclic(|node| {
         NodeCore::new(node_core::Parts {
-            transport: connect(node, &events, &view, router, &config, names.clone(), listener),
+            transport: connect(node, &events, &view, router.clone(), &config, names.clone(), listener),
             config,
             events: Arc::clone(&events),
             view: Arc::clone(&view),
@@ -235,11 +234,10 @@ async fn run(setup: Setup) -> Started {
         apply_queue.close();
         StartupError::system("starting the node's threads")(error)
     })?;
-    let (stores, rejoin) = ((!is_volatile).then_some(scrubbed), others.map(|others| (others, rejoining)));
-    threads.extend(tasks::start(
-        &node,
-        Startup { stores, dir, store_dirs, expected, is_networked, has_restarted, rejoin, seeds, log_sizes },
-    ));
+    let stores = (!is_volatile).then_some(scrubbed);
+    let others = Others::of_running(&node.config, router, &*node.transport);
+    let standing = Task { layout, expected, marker: rejoining, dir: dir.clone(), others };
+    threads.extend(tasks::start(&node, Startup { stores, dir, store_dirs, has_restarted, standing, log_sizes }));
     let ending = Arc::new(Shutdown::new(Arc::clone(&node), threads));
     watch_shutdown(shutdown, &ending);
     Ok((node, ending))

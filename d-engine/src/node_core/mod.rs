@@ -1,5 +1,6 @@
 //! [`NodeCore`], the state that a running node's callers, servers and background tasks share.
 
+pub(crate) mod members;
 mod reports;
 mod requests;
 pub(crate) mod tasks;
@@ -23,6 +24,7 @@ use crate::apply::machine::MachineHandle;
 use crate::apply::read_pool::ReadPool;
 use crate::event_loop::{Applied, EventLoop, Kind, NotAccepted, Permit, Refusal};
 use crate::metrics::{Failure, StorageSizes, Work};
+use crate::node_core::tasks::revision_bump;
 use crate::snapshots::store::SnapshotStore;
 use crate::transport::{Attempt, Transport};
 use crate::util::clock::Clock;
@@ -39,10 +41,9 @@ use requests::quota::Quotas;
 pub(crate) use requests::service::Service;
 #[cfg(feature = "server")]
 pub(crate) use requests::service::take_peer_event;
-use requests::store_limits::MemberLimits;
-pub use tasks::admin_recovery::recover_admin;
+pub use tasks::access::admin_recovery::recover_admin;
 use tasks::checks::CheckRequest;
-use tasks::cluster_watch::ClusterState;
+use tasks::membership::addresses::Addresses;
 use tasks::revision_bump::Awaited;
 pub(crate) use tasks::revision_bump::{JUMP_MAX, SHORT_JUMP};
 
@@ -64,16 +65,19 @@ pub(crate) struct NodeCore {
     applied: Arc<AtomicU64>,
     clock: Arc<dyn Clock>,
     work: Arc<Work>,
-    cluster: Mutex<ClusterState>,
+    pub(crate) members: members::Members,
+    addresses: Mutex<Addresses>,
+    /// The learners that this node promotes once they have caught up, with the index of the membership that added them.
+    promotions: Mutex<std::collections::BTreeSet<(NodeId, u64)>>,
     #[cfg(feature = "server")]
     space: Mutex<crate::host::space::SpaceTrend>,
     listeners: Listeners,
-    is_removed: AtomicBool,
+    pub(crate) standing: crate::standing::Published,
     availability: Availability,
     jump: Awaited,
     check_request: Arc<CheckRequest>,
     quotas: Quotas,
-    limits: MemberLimits,
+    own_limits: d_engine_core::StoreLimits,
     app: Option<App>,
     /// Held while metrics are reported.
     reporting: Mutex<Reporting>,
@@ -136,7 +140,7 @@ impl NodeCore {
             availability: Availability::new(&config, applied.load(Ordering::Acquire), access_floor),
             jump: Awaited::of(&*machine),
             check_request: Arc::default(),
-            limits: MemberLimits::new(log_limits.and(machine.store_limits())),
+            own_limits: log_limits.and(machine.store_limits()),
             quotas: Quotas::new(&config),
             app: App::of(&*machine),
             config,
@@ -147,11 +151,13 @@ impl NodeCore {
             applied,
             clock,
             work,
-            cluster: Mutex::default(),
+            members: members::Members::default(),
+            addresses: Mutex::default(),
+            promotions: Mutex::default(),
             #[cfg(feature = "server")]
             space: Mutex::default(),
             listeners: Listeners::default(),
-            is_removed: AtomicBool::new(false),
+            standing: crate::standing::Published::default(),
             observed: tokio::sync::Mutex::default(),
             tasks: Mutex::default(),
             is_key_value: machine.is_key_value(),
@@ -191,7 +197,7 @@ impl NodeCore {
         let trace = spans::write(self.id(), command.len());
         let attempts = async move {
             let _permit = self.admit_write(command.len())?;
-            if self.awaits_jump() {
+            if revision_bump::awaits_jump(self) {
                 self.wait_until_loaded().await?;
             }
             let mut is_in_doubt = false;
@@ -219,20 +225,12 @@ impl NodeCore {
                     None if forward == Forward::ToLeader => {}
                     _ => {
                         trace::reached("enter", self.id(), 0);
-                        if !self.fits_every_store(&command)
-                            && let Err(error) = Box::pin(self.check_store_limits(&command)).await
-                        {
-                            break error;
-                        }
-                        if let Err(error) = self.check_space(&command).and_then(|()| self.check_quota(&command)) {
-                            break error;
-                        }
-                        let _reservation = match self.copying(&command) {
-                            Some(copying) => match Box::pin(self.reserve_copies(copying)).await {
+                        let _reservation = match self.needs_checks(std::slice::from_ref(&command)) {
+                            true => match Box::pin(self.check_write(&command)).await {
                                 Ok(reservation) => reservation,
                                 Err(error) => break error,
                             },
-                            None => None,
+                            false => None,
                         };
                         let attempt = if self.is_for_app(&command) {
                             self.propose_for_app(&command, deadline).await
@@ -334,7 +332,7 @@ impl NodeCore {
     /// Whether this node's own copy is as fresh as `mode` asks for without asking other nodes.
     fn is_fresh(&self, mode: ReadMode) -> bool {
         match mode {
-            _ if self.awaits_jump() => false,
+            _ if revision_bump::awaits_jump(self) => false,
             ReadMode::Local => self.has_state() && !self.snapshots.is_loading(),
             ReadMode::Lease => {
                 let index = self.view.lease.read_index(&*self.clock);
@@ -348,7 +346,7 @@ impl NodeCore {
     /// the lease if `by_lease` and there is one.
     pub(crate) async fn confirm_read(&self, by_lease: bool) -> Result<()> {
         let deadline = self.deadline();
-        if self.awaits_jump() {
+        if revision_bump::awaits_jump(self) {
             self.wait_until_loaded().await?;
         }
         loop {
@@ -410,7 +408,7 @@ impl NodeCore {
         if !self.events.takes_calls() {
             return Err(self.ended());
         }
-        self.removed().map_or(Ok(&*self.events), |why| Err(ClientError::unavailable(why)))
+        self.standing.exclusion().map_or(Ok(&*self.events), |why| Err(ClientError::unavailable(why)))
     }
 
     /// What the reply to a call without an effect means.

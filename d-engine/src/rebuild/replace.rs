@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use d_engine_core::Error;
 
 use super::{RebuildError, abandon, claim};
+use crate::data_dir::files::ENGINE;
 use crate::data_dir::restore_marker::{self, REPLACED, RESTORING};
 use crate::data_dir::volume::{self, STORES};
 use crate::util::fs::{FileLock, exchange, io_error, lock, make_dir_all, parent, rename_new, sync_dir, sync_file};
@@ -27,8 +28,6 @@ const RECOVERING: &str = ".recovering-";
 const RECOVERED: &str = ".recovered-";
 const INSTALLING: &str = ".installing-";
 const OLD: &str = ".replaced-";
-/// Names the backend of both directories. It stays in place, because a program reads it before it opens the directory.
-const ENGINE: &str = "ENGINE";
 
 /// A new directory that is to replace a data directory.
 pub(super) struct Replacement {

@@ -17,17 +17,16 @@ use super::{Repair, diagnosis, labels, on_disk, quarantine, sources};
 use crate::backend::Storage;
 use crate::damage::origin::OriginFile;
 use crate::damage::{Damage, Journal, Method, Stage, reached, space_advice, unless_panic};
+pub(super) use crate::data_dir::files::INCOMING;
 use crate::data_dir::identity_file::check_cluster;
 use crate::data_dir::volume;
 use crate::error::{StartupStep, blocking};
 use crate::open::Parts;
 use crate::snapshots::store::{Record, SnapshotStore};
-use crate::transport::others::{Other, Others};
+use crate::standing::survey::Other;
 use crate::util::fs::free_bytes;
 use crate::{NodeConfig, StartupError};
 
-/// The snapshot store that receives a peer's snapshot, and then takes the place of `snapshots`.
-pub(super) const INCOMING: &str = "snapshots.incoming";
 /// How long a peer may take to write its snapshot, and to send each chunk.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -118,9 +117,10 @@ impl Repair<'_> {
         self.check_sources(cluster).await?;
         let deadline = self.deadline();
         loop {
-            let mut found = self.survey().await?;
-            found.retain(|other| other.status().cluster == cluster && !other.status().has_failed());
-            Others::check_agreement(&found).map_err(|why| self.pending(&why))?;
+            let mut seen = self.survey().await?;
+            seen.responses.retain(|other| other.status().cluster == cluster && !other.status().has_failed());
+            seen.check_agreement(cluster).map_err(|why| self.pending(&why))?;
+            let mut found = seen.responses;
             sources::sort(&mut found);
             for peer in found.iter().filter(|other| other.status().applied >= needed) {
                 let downloaded = self.download(peer, cluster, needed).await;

@@ -45,7 +45,7 @@ pub(super) async fn repair(
     let Ok(Some(intact)) = Intact::open(parts, config).await else { return Ok(false) };
     repair.others.add(intact.peers());
     let found = repair.survey().await.unwrap_or_default();
-    let members = found.iter().filter(|other| other.status().cluster == intact.identity.cluster);
+    let members = found.responses.iter().filter(|other| other.status().cluster == intact.identity.cluster);
     let mut names = members.map(|other| other.report.names.state_machine.clone());
     match names.find(|name| !name.is_empty() && wanted.is_none_or(|wanted| wanted == name)) {
         Some(name) => rewrite(&repair, move |dir| machine_name::record(dir, &name)).await,

@@ -9,11 +9,9 @@
 //!
 //! Damage must be seen twice: at startup after a pause (`attempts.rs`), and after a running node has marked it (`recheck.rs`).
 //! A repair that uncovers more damage continues with a later row. The log is moved only once a leader has responded, and
-//! the [`Marker`] lets the next start resume after a crash. The last steps are in `lifecycle/recovery.rs` and `node_core/tasks/rejoin.rs`.
+//! the [`Marker`] lets the next start resume after a crash. The last steps are in `lifecycle/recovery.rs` and `standing/`.
 
 mod attempts;
-#[cfg(feature = "server")]
-mod bootstrap_probe;
 pub(crate) mod diagnosis;
 mod from_peer;
 mod labels;
@@ -38,8 +36,8 @@ use crate::data_dir::repair_marker::{check_allowed, read_marker};
 use crate::data_dir::{quarantine, restore_marker};
 use crate::error::{StartupStep, blocking};
 use crate::open::Parts;
+use crate::standing::survey::{Others, Survey};
 use crate::transport::in_process::LocalRouter;
-use crate::transport::others::{Other, Others};
 use crate::{NodeConfig, StartupError};
 pub(crate) use attempts::Attempts;
 use from_peer::{INCOMING, Intact};
@@ -212,57 +210,6 @@ pub async fn open_repaired<S: Send + 'static>(
     attempt().await.map_err(|error| or_wait(error, Some(&marker)))
 }
 
-/// Keeps an empty directory from founding a cluster while members of an earlier one are running.
-///
-/// Without `repair.automatic`, the node must not replace its former incarnation. Returns the address of a member in that case, through
-/// which it asks to join instead.
-pub(crate) async fn check_founder(
-    parts: &Parts,
-    config: &NodeConfig,
-    router: Option<&LocalRouter>,
-    notice: &RepairNotice,
-) -> Result<Option<String>, StartupError> {
-    // Only the lowest initial member founds a cluster. With seeds, `discovery.rs` makes this check.
-    let may_found = config.cluster.join.is_none() && !config.has_seeds() && config.cluster.id.is_none();
-    let founds = may_found && config.cluster.peers.iter().all(|(node, _)| *node >= config.node.id);
-    let Some(storage) = parts.storage.as_ref().filter(|storage| !storage.is_volatile) else { return Ok(None) };
-    // Consensus itself stops a founder if another listed member has data.
-    let must_check = config.repair.automatic || config.is_networked() && config.cluster.peers.len() <= 1;
-    if !founds || !must_check || storage.log.last_index() > 0 || read_marker(config)?.is_some() {
-        return Ok(None);
-    }
-    let (meta, dir) = (Arc::clone(&storage.meta), config.node.data_dir.clone());
-    let state = on_disk(move || Ok(unless_panic(&dir, || meta.load_hard_state()).ok())).await?;
-    // The start that follows reports an unreadable hard state.
-    if state.is_none_or(|state| state.and_then(|state| state.identity).is_some_and(|identity| identity.cluster != 0)) {
-        return Ok(None);
-    }
-    let mut others = Others::new(config, router.cloned())?;
-    if !config.repair.automatic {
-        listen_for_members(&mut others, config, notice).await?;
-        return Ok(others.addresses().pop());
-    }
-    let found = others.survey().await;
-    let mut is_member = found.iter().flat_map(|other| &other.status().members).any(|it| it.node == config.node.id);
-    if found.is_empty() {
-        is_member = listen_for_members(&mut others, config, notice).await?;
-    }
-    if is_member {
-        let dir = parts.dir.clone().unwrap_or_else(|| OpenDirectory::at(&config.node.data_dir));
-        mark_emptied(dir, config, &others).await?;
-    }
-    Ok(None)
-}
-
-/// Records that a cluster exists, so that no later start on this directory founds another.
-pub(crate) async fn mark_emptied(dir: OpenDirectory, config: &NodeConfig, others: &Others) -> Result<(), StartupError> {
-    let marker = Marker::emptied(others.addresses());
-    let written = marker.clone();
-    let mark = move |dir: &Path| crate::util::fs::make_dir_all(dir).and_then(|()| written.write(dir));
-    let marked = on_disk(move || dir.within(mark)).await;
-    marked.map_err(|error| quarantine::or_wait_for_space(error, &config.node.data_dir, &marker))
-}
-
 /// Whether a step remains that needs the stores to be closed.
 fn is_due(dir: &Path, marker: &Marker) -> bool {
     match marker.stage {
@@ -384,15 +331,19 @@ impl<'a> Repair<'a> {
         let deadline = self.deadline();
         loop {
             let found = self.survey().await?;
+            let cluster = found.likely_cluster(self.config);
             // The stores that would be set aside may hold the only correct state.
-            let why = match Others::check_agreement(&found).and_then(|()| self.others.leader(&found)) {
+            let why = match found.check_agreement(cluster).and_then(|()| found.leader_and_entry(self.config, cluster)) {
                 Ok((leader, _)) if identity.is_some_and(|own| own.cluster != leader.status().cluster) => format!(
-                    "node {} leads another cluster than the one in the data directory; check cluster.peers, \
-                     cluster.join and node.data_dir",
+                    "node {} leads another cluster than the one in the data directory; check the configured \
+                     addresses and node.data_dir",
                     leader.status().node
                 ),
                 Ok((leader, _)) => match leader.confirm().await {
-                    Ok(()) => return self.enter(Stage::SettingAside).await,
+                    Ok(_) => {
+                        self.marker.cluster = cluster;
+                        return self.enter(Stage::SettingAside).await;
+                    }
                     Err(error) => {
                         format!("node {} cannot confirm that it is the leader: {error}", leader.status().node)
                     }
@@ -430,14 +381,14 @@ impl<'a> Repair<'a> {
         Ok(())
     }
 
-    async fn survey(&mut self) -> Result<Vec<Other>, StartupError> {
-        let mut found = self.others.survey().await;
-        if found.is_empty() && !std::mem::replace(&mut self.has_listened, true) {
-            listen_for_members(&mut self.others, self.config, &self.notice).await?;
+    async fn survey(&mut self) -> Result<Survey, StartupError> {
+        let mut found = self.others.members(Vec::new()).await;
+        if found.responses.is_empty() && !std::mem::replace(&mut self.has_listened, true) {
+            let callers = self.others.listen(&self.notice, None).await?;
             // Also if no unknown member has connected: the known ones may have started in the meantime.
-            found = self.others.survey().await;
+            found = self.others.members(callers).await;
         }
-        if self.others.addresses().is_empty() && found.is_empty() {
+        if self.others.addresses().is_empty() && found.responses.is_empty() {
             let (why, dir) = (&self.marker.why, self.config.node.data_dir.display());
             return Err(StartupError::Damaged {
                 why: format!(
@@ -484,21 +435,4 @@ async fn on_disk<T: Send + 'static>(
 ) -> Result<T, StartupError> {
     blocking(StartupStep::RepairingDirectory.phrase(), move || work().map_err(StartupStep::RepairingDirectory.failed()))
         .await
-}
-
-/// Adds the members that connect to this node to `others`, and returns whether there are any.
-pub(crate) async fn listen_for_members(
-    others: &mut Others,
-    config: &NodeConfig,
-    notice: &RepairNotice,
-) -> Result<bool, StartupError> {
-    #[cfg(feature = "server")]
-    if !others.is_in_process() {
-        let members = bootstrap_probe::listen(config, notice).await?;
-        let has_members = !members.is_empty();
-        others.add(members);
-        return Ok(has_members);
-    }
-    let _ = (others.is_in_process(), config, notice);
-    Ok(false)
 }

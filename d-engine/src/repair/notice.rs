@@ -7,9 +7,9 @@ use d_engine_net::serve;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use super::bootstrap_probe::Starting;
 use crate::damage::{is_backend_failure, is_disk_full};
 use crate::lifecycle::start::{hello, open_listeners};
+use crate::standing::probe::Starting;
 use crate::transport::connector::Connector;
 use crate::util::sync::lock;
 use crate::{NodeConfig, StartupError};
@@ -83,7 +83,7 @@ impl RepairNotice {
         }
     }
 
-    pub(super) fn service(&self, config: &NodeConfig) -> Option<Starting> {
+    pub(crate) fn service(&self, config: &NodeConfig) -> Option<Starting> {
         self.0.failure.get().map(|failure| Starting { node: config.presumed_id(), failure: Arc::clone(failure) })
     }
 }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::Repair;
 use crate::StartupError;
-use crate::transport::others::Other;
+use crate::standing::survey::Other;
 
 /// How long a repair waits for a check of a large state. Without the verdict, the copy is still only one vote with its source.
 const CHECK_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -15,13 +15,11 @@ const CHECK_WAIT_MAX: Duration = Duration::from_secs(60);
 impl Repair<'_> {
     /// Has the peers compare their states, so that a diverged one stops before it is copied.
     pub(super) async fn check_sources(&mut self, cluster: u128) -> Result<(), StartupError> {
-        let mut found = self.survey().await?;
-        found.retain(|other| other.status().cluster == cluster);
-        let Some(after) = self.others.request_check(&found).await else { return Ok(()) };
+        let Some(after) = self.survey().await?.request_check(self.config, cluster).await else { return Ok(()) };
         let (end, mut deadline) = (Instant::now() + CHECK_WAIT_MAX, self.deadline());
         while self.pause(deadline.min(end), "the check has not finished").await.is_ok() {
             let found = self.survey().await?;
-            let mut reports = found.iter().map(|other| &other.report);
+            let mut reports = found.responses.iter().map(|other| &other.report);
             if reports.clone().any(|report| report.check.as_ref().is_some_and(|check| check.index > after)) {
                 break;
             }

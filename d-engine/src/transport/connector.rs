@@ -16,7 +16,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Connector {
     /// With a network, this secures only the port for clients.
     pub(crate) tls: Option<NodeTls>,
-    pub(super) network: Option<Network>,
+    pub(crate) network: Option<Network>,
 }
 
 impl Connector {
@@ -37,7 +37,7 @@ impl Connector {
         peers
     }
 
-    pub(super) fn connection(&self, address: &str) -> Connection {
+    pub(crate) fn connection(&self, address: &str) -> Connection {
         match (&self.network, &self.tls) {
             (Some(network), _) => Connection::over(network, address),
             (None, Some(tls)) => Connection::between_nodes(address, tls),
@@ -46,7 +46,7 @@ impl Connector {
     }
 
     /// The deadline for a request for a node's status or report, which may first have to open its connection.
-    pub(super) fn status_deadline(&self) -> Instant {
+    pub(crate) fn status_deadline(&self) -> Instant {
         Instant::now() + STATUS_TIMEOUT + self.network.as_ref().map_or(Duration::ZERO, |_| DIAL_TIMEOUT)
     }
 

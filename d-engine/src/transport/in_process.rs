@@ -7,8 +7,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use d_engine_api::{
-    NodeReport, NodeService, NodeStatus, Operated, Operation, PartNames, ReadMode, Reply, Result, SnapshotAnswer,
-    SnapshotOffer, SnapshotSink, WatchStream, watch_begun, watch_queue,
+    NodeReport, NodeService, Operated, Operation, PartNames, ReadMode, Reply, Result, SnapshotAnswer, SnapshotOffer,
+    SnapshotSink, WatchStream, watch_begun, watch_queue,
 };
 use d_engine_core::command::KvWatch;
 use d_engine_core::{LogId, Member};
@@ -137,7 +137,7 @@ impl LocalRouter {
     }
 
     /// The other nodes that `from` can ask.
-    pub(super) fn reach_all(&self, from: NodeId) -> Vec<Arc<dyn NodeService>> {
+    pub(crate) fn reach_all(&self, from: NodeId) -> Vec<Arc<dyn NodeService>> {
         let others: Vec<NodeId> = self.read().nodes.keys().copied().filter(|node| *node != from).collect();
         others.into_iter().filter_map(|node| self.reach(from, node)).collect()
     }
@@ -237,10 +237,6 @@ impl Transport for InProcess {
             the in-process transport"
                 .into()
         })
-    }
-
-    async fn confirmed_status(&self, node: NodeId, _address: &str) -> Option<NodeStatus> {
-        self.router.reach(self.node, node)?.confirmed_status().await.ok()
     }
 
     async fn watch(&self, members: Vec<Member>, watch: &KvWatch, _timeout: Duration) -> Vec<Result<WatchStream>> {

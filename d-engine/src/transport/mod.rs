@@ -3,9 +3,7 @@
 #[cfg(feature = "server")]
 pub(crate) mod connector;
 mod deposed;
-pub(crate) mod finding;
 pub(crate) mod in_process;
-pub(crate) mod others;
 pub(crate) mod retries;
 pub(crate) mod snapshots;
 #[cfg(feature = "server")]
@@ -81,8 +79,7 @@ pub(crate) trait Transport: Send + Sync {
         None
     }
 
-    /// The members of other clusters that have asked for this node in the last few seconds.
-    #[cfg(feature = "server")]
+    /// The members of other clusters, and those that expect another ID here, that have called in the last few seconds.
     fn foreign_callers(&self) -> Vec<d_engine_api::Hello> {
         Vec::new()
     }
@@ -108,12 +105,6 @@ pub(crate) trait Transport: Send + Sync {
         Ok(Attempt::NotLeader)
     }
 
-    /// Returns one connection for each address that `address` resolves to.
-    #[cfg(feature = "server")]
-    async fn connections_at(&self, _address: &str) -> Vec<d_engine_net::Connection> {
-        Vec::new()
-    }
-
     /// Everything that the node at an address says about itself.
     async fn ask_report(&self, _node: NodeId, _address: &str) -> Result<NodeReport, String> {
         Err(NO_NETWORK.to_owned())
@@ -130,11 +121,6 @@ pub(crate) trait Transport: Send + Sync {
     /// The status of the node at an address.
     async fn ask_status(&self, node: NodeId, address: &str) -> Result<NodeStatus, String> {
         self.ask_report(node, address).await.map(|report| report.status)
-    }
-
-    /// The status of the node at an address, if a quorum confirms that it is the leader.
-    async fn confirmed_status(&self, _node: NodeId, _address: &str) -> Option<NodeStatus> {
-        None
     }
 
     /// Begins a watch on one of `members` after the other, until one takes it; gives what each has answered.

@@ -191,7 +191,7 @@ impl Transport for Tcp {
     }
 
     fn foreign_callers(&self) -> Vec<d_engine_api::Hello> {
-        self.peers.foreign_callers()
+        [self.peers.foreign_callers(), self.peers.misdirected_callers()].concat()
     }
 
     fn tls(&self) -> Option<&NodeTls> {
@@ -228,10 +228,6 @@ impl Transport for Tcp {
         }
     }
 
-    async fn connections_at(&self, address: &str) -> Vec<Connection> {
-        self.connector.connection(address).per_address().await
-    }
-
     async fn ask_status(&self, node: NodeId, address: &str) -> Result<NodeStatus, String> {
         self.status_on(&self.connection_of(node, address)).await
     }
@@ -251,12 +247,10 @@ impl Transport for Tcp {
             return Ok(report);
         }
         // Another address of the host name may lead to the node.
-        let reports = join_all(self.connections_at(address).await.iter().map(|one| self.report_on(one))).await;
+        let reports =
+            join_all(self.connector.connection(address).per_address().await.iter().map(|one| self.report_on(one)))
+                .await;
         Ok(reports.into_iter().flatten().find(|other| other.status.node == node).unwrap_or(report))
-    }
-
-    async fn confirmed_status(&self, node: NodeId, address: &str) -> Option<NodeStatus> {
-        self.connection_of(node, address).confirmed_status(self.connector.status_deadline()).await.ok()
     }
 
     async fn watch(&self, members: Vec<Member>, watch: &KvWatch, timeout: Duration) -> Vec<Result<WatchStream>> {

@@ -96,11 +96,11 @@ impl View {
         }
     }
 
-    pub(crate) fn note_existing_cluster(&self) {
-        self.has_seen_cluster.store(true, Ordering::Release);
+    pub(crate) fn refuse_to_found(&self, refuses: bool) {
+        self.has_seen_cluster.store(refuses, Ordering::Release);
     }
 
-    /// Whether this empty node has found a cluster since its start, and must not help to found another.
+    /// Whether this empty node knows of a cluster, and must not help to found another.
     pub(crate) fn refuses_to_found(&self) -> bool {
         self.has_seen_cluster.load(Ordering::Acquire) && self.status().identity.cluster == 0
     }

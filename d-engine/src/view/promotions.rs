@@ -14,10 +14,10 @@ use d_engine_core::directory::OpenDirectory;
 use d_engine_core::{Entry, Reader, Result};
 use d_engine_raft::NodeId;
 
+use crate::data_dir::files::PROMOTIONS;
 use crate::util::fs::{io_error, replace, sync_dir};
 use crate::util::sync::lock;
 
-const FILE: &str = "PROMOTIONS";
 const FILE_VERSION: &str = "d-engine promotions 1";
 /// The version and tag of the payload. The entries of a consistency check have other tags.
 const PREFIX: [u8; 2] = [1, 16];
@@ -50,7 +50,7 @@ pub(crate) struct Record {
 impl Promotions {
     /// Reads the records of `dir`, and stores later ones there. An unreadable file loses only this replica's copy. Blocks.
     pub(crate) fn open(&self, dir: &OpenDirectory) {
-        let path = self.dir.get_or_init(|| dir.clone()).path().join(FILE);
+        let path = self.dir.get_or_init(|| dir.clone()).path().join(PROMOTIONS);
         let records = match dir.locate(&path).and_then(fs::read_to_string) {
             Err(error) if error.kind() == ErrorKind::NotFound => return,
             text => text.ok().and_then(|text| parse(&text)),
@@ -96,7 +96,7 @@ impl Promotions {
         let records = self.records();
         let Some(dir) = self.dir.get().filter(|_| *stored != records) else { return };
         let written = dir.within(|dir| {
-            let path = dir.join(FILE);
+            let path = dir.join(PROMOTIONS);
             match &records[..] {
                 [] => fs::remove_file(&path).map_err(io_error("removing", &path)).and_then(|()| sync_dir(dir)),
                 records => replace(&path, &format(records)),
@@ -160,7 +160,7 @@ mod tests {
         for (index, payload) in [(7, &golden[..]), (8, &golden[..20]), (9, &[1, 1])] {
             open().apply(&Entry::new(index, 1, EntryKind::Noop, payload));
         }
-        let file = dir.path().join(FILE);
+        let file = dir.path().join(PROMOTIONS);
         let text = "d-engine promotions 1\n3 000000000000000000000000000000ab 7\n";
         assert_eq!(fs::read_to_string(&file).unwrap(), text);
         assert_eq!(open().recorded_at(learner), Some(7));
@@ -178,10 +178,10 @@ mod tests {
         promotions.open(&OpenDirectory::at(&dir));
         fs::rename(&dir, root.path().join("hidden")).unwrap();
         fs::create_dir(&dir).unwrap();
-        fs::write(dir.join(FILE), "theirs").unwrap();
+        fs::write(dir.join(PROMOTIONS), "theirs").unwrap();
         for will_vote in [true, false] {
             promotions.apply(&Entry::new(7, 1, EntryKind::Noop, Learner { node: 3, incarnation: 1 }.encode(will_vote)));
-            assert_eq!(fs::read_to_string(dir.join(FILE)).unwrap(), "theirs");
+            assert_eq!(fs::read_to_string(dir.join(PROMOTIONS)).unwrap(), "theirs");
         }
     }
 }

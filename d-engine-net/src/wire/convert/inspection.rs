@@ -24,6 +24,7 @@ pub(crate) fn inspection_to_wire(inspection: Inspection) -> v1::Inspection {
         access_control: inspection.access_control,
         certificate_notices: inspection.certificate_notices,
         snapshot_failure: inspection.snapshot_failure,
+        foreign_seeds: inspection.foreign_seeds,
     }
 }
 
@@ -48,6 +49,7 @@ pub(crate) fn inspection_from_wire(inspection: v1::Inspection) -> Inspection {
         access_control: inspection.access_control,
         certificate_notices: inspection.certificate_notices,
         snapshot_failure: inspection.snapshot_failure,
+        foreign_seeds: inspection.foreign_seeds,
     })
 }
 

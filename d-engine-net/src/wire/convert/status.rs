@@ -105,14 +105,17 @@ fn limits_from_wire(v1::StoreLimits { key_bytes, value_bytes, entry_bytes }: v1:
     StoreLimits::new(key_bytes as usize, value_bytes as usize, entry_bytes as usize).unwrap_or(StoreLimits::LOWEST)
 }
 
-fn level_to_wire(MemberLevel { node, incarnation, level, is_first_hand, .. }: MemberLevel) -> v1::MemberLevel {
-    v1::MemberLevel { node, incarnation: id_to_wire(incarnation), level, is_first_hand }
+fn level_to_wire(known: MemberLevel) -> v1::MemberLevel {
+    let MemberLevel { node, incarnation, level, is_first_hand, quota_bytes, .. } = known;
+    let store_limits = limits_to_wire(known.store_limits);
+    v1::MemberLevel { node, incarnation: id_to_wire(incarnation), level, is_first_hand, store_limits, quota_bytes }
 }
 
 fn level_from_wire(known: v1::MemberLevel) -> Result<MemberLevel, Malformed> {
-    let v1::MemberLevel { node, incarnation, level, is_first_hand } = known;
+    let v1::MemberLevel { node, incarnation, level, is_first_hand, store_limits, quota_bytes } = known;
+    let store_limits = store_limits.map_or(StoreLimits::FULL, limits_from_wire);
     let incarnation = id_from_wire(&incarnation, "a member's incarnation in a status response")?;
-    Ok(filled!(MemberLevel { node, incarnation, level, is_first_hand }))
+    Ok(filled!(MemberLevel { node, incarnation, level, is_first_hand, store_limits, quota_bytes }))
 }
 
 pub(crate) fn status_from_wire(status: v1::NodeStatus) -> Result<NodeStatus, Malformed> {

@@ -3542,6 +3542,11 @@ pub struct MemberLevel {
     /// The member has connected to the reporting node since that node started.
     #[prost(bool, tag = "4")]
     pub is_first_hand: bool,
+    /// The limits that the member has last reported. They still apply while it is down.
+    #[prost(message, optional, tag = "5")]
+    pub store_limits: ::core::option::Option<StoreLimits>,
+    #[prost(uint64, optional, tag = "6")]
+    pub quota_bytes: ::core::option::Option<u64>,
 }
 /// The maximum sizes that a node's stores accept, including everything that the node adds.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3815,6 +3820,9 @@ pub struct Inspection {
     /// Why the last attempt to make a snapshot has failed.
     #[prost(string, optional, tag = "8")]
     pub snapshot_failure: ::core::option::Option<::prost::alloc::string::String>,
+    /// One message for each seed that belongs to another cluster.
+    #[prost(string, repeated, tag = "9")]
+    pub foreign_seeds: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The machine that a node runs on, and what the node's process takes of it.
 #[derive(Clone, PartialEq, ::prost::Message)]

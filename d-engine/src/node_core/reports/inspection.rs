@@ -5,11 +5,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use d_engine_api::{ClientError, Inspection, NodeStatus, Reach, Result};
 use d_engine_core::Member;
+use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::host;
 use crate::node_core::NodeCore;
+use crate::standing::survey::{Others, Survey};
 use crate::util::sync::lock;
 use crate::util::threads::spawn_blocking;
 
@@ -22,7 +24,8 @@ impl NodeCore {
         if !only_clocks {
             let this = Arc::clone(self);
             let looking = spawn_blocking(move || host::look(&this.config.node.data_dir, &lock(&this.space)));
-            let (host, peers) = tokio::join!(looking, self.reach_peers());
+            let (host, peers, foreign_seeds) = tokio::join!(looking, self.reach_peers(), self.foreign_seeds());
+            found.foreign_seeds = foreign_seeds;
             found.host = host.map_err(|_| ClientError::ShuttingDown)?;
             found.peers = peers;
             found.settings = self.config.inspected_settings();
@@ -40,6 +43,14 @@ impl NodeCore {
         found.time_micros = micros(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
         found.ticks_micros = micros(self.clock.now());
         Ok(found)
+    }
+
+    async fn foreign_seeds(&self) -> Vec<String> {
+        let (others, mut seen) = (Others::of_running(&self.config, None, &*self.transport), Survey::default());
+        let seeds = if self.transport.is_in_process() { Vec::new() } else { self.config.other_seeds() };
+        let asked = join_all(seeds.iter().map(|seed| timeout(REACH_TIMEOUT, others.ask(seed)))).await;
+        seen.responses.extend(asked.into_iter().flatten().flatten().flatten());
+        seen.foreign_seeds(&self.config, self.view.status().identity.cluster).map(|(_, why)| why).collect()
     }
 
     /// Asks all other members at once.

@@ -28,8 +28,8 @@ impl NodeCore {
         let mut report = NodeReport::new(self.status());
         let commits = self.work.commits.percentiles();
         report.catching_up = self.catching_up();
-        report.store_limits = self.limits.own;
-        report.member_levels = self.member_levels();
+        report.store_limits = self.own_limits;
+        report.member_levels = self.members.facts(&self.view.status());
         report.shared_settings = self.config.shared_settings();
         report.names = self.names.clone();
         report.listeners = self.listeners.statuses();

@@ -54,7 +54,7 @@ impl NodeCore {
                 status.failure.clone(),
                 status.full.as_deref().map(shortage).or_else(|| self.space_shortage()),
                 self.doubt(&status),
-                self.trouble().map(|(_, why)| why).or_else(|| self.stall()),
+                self.standing.trouble(&self.view).map(|(_, why)| why).or_else(|| self.stall()),
             ]),
             waiting_for: status.waiting_for.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -70,7 +70,7 @@ impl NodeCore {
     /// The kind of the most serious failure in the [status](Self::status), given that there is one.
     pub(crate) fn failure_kind(&self) -> FailureKind {
         let status = self.view.status();
-        match self.trouble() {
+        match self.standing.trouble(&self.view) {
             _ if status.role == Role::Failed => self.events.fatal_failure(),
             _ if status.full.is_some() => self.events.shortage(),
             Some((kind, _)) if kind != FailureKind::Other => kind,
@@ -89,7 +89,7 @@ impl NodeCore {
     /// Like [`situation`](Self::situation), after a wait of `waited`.
     pub(crate) fn situation_after(&self, waited: std::time::Duration) -> String {
         let (status, within) = (self.view.status(), waited.as_millis());
-        let (trouble, doubt) = (self.trouble().map(|(_, why)| why), self.doubt(&status));
+        let (trouble, doubt) = (self.standing.trouble(&self.view).map(|(_, why)| why), self.doubt(&status));
         let mut text = match status.leader {
             _ if status.failure.is_some() => {
                 format!("node {} has stopped: {}", status.node, status.failure.unwrap_or_default())
@@ -125,11 +125,12 @@ impl NodeCore {
         };
         // A node without a membership waits for the peers in its configuration.
         let is_needed = |node: u64| status.membership.members.is_empty() || status.membership.member(node).is_some();
-        self.in_cluster(|cluster| {
-            for (node, why) in cluster.unreachable.iter().filter(|(node, _)| is_needed(**node)) {
-                text.push_str(&format!("; node {node} is unreachable: {why}"));
-            }
-        });
+        for (node, why) in self
+            .members
+            .list(|known| Some(known.facts.node).filter(|node| is_needed(*node)).zip(known.unreachable.clone()))
+        {
+            text.push_str(&format!("; node {node} is unreachable: {why}"));
+        }
         text
     }
 

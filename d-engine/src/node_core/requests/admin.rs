@@ -12,6 +12,9 @@ use d_engine_raft::{Change, ChangeError, NodeId, PeerStatus, Rejection, Status};
 use tokio::time::Instant;
 
 use crate::event_loop::Refusal;
+use crate::node_core::members;
+use crate::node_core::tasks::checks;
+use crate::node_core::tasks::membership::promotion;
 use crate::node_core::{NodeCore, outcome_of_write};
 use crate::transport::Attempt;
 
@@ -39,7 +42,7 @@ impl NodeCore {
             match self.view.leader() {
                 Some(leader) if leader != self.id() && forward == Forward::ToLeader => {
                     if let Attempt::Done(done) = self.transport.operate(leader, &operation, deadline).await? {
-                        self.promote_later(&operation, term, done);
+                        promotion::promote_later(self, &operation, term, done);
                         return Ok(done);
                     }
                 }
@@ -47,7 +50,7 @@ impl NodeCore {
                 None if self.view.failure().is_some() => return Err(self.ended()),
                 _ => match self.operate_here(&mut operation, deadline).await {
                     Ok(Attempt::Done(done)) => {
-                        self.promote_later(&operation, term, done);
+                        promotion::promote_later(self, &operation, term, done);
                         return Ok(done);
                     }
                     Ok(Attempt::NotLeader) if forward == Forward::Never => return Err(self.not_leader()),
@@ -89,7 +92,7 @@ impl NodeCore {
             }
             Operation::Move { node, address } => self.change(Change::SetAddress { node, address }, deadline).await,
             Operation::Transfer { to } => self.transfer(to, deadline).await,
-            Operation::Check => self.request_check(),
+            Operation::Check => checks::request_check(self),
             _ => {
                 let why = "this node does not support the requested operation".to_owned();
                 Err(Reason::Unsupported { why }.into())
@@ -105,7 +108,7 @@ impl NodeCore {
         incarnation: u128,
         deadline: Instant,
     ) -> Result<Attempt<Operated>> {
-        match self.prepare_promotion(operation, incarnation, deadline).await? {
+        match promotion::prepare_promotion(self, operation, incarnation, deadline).await? {
             Attempt::Done(()) => self.change(change, deadline).await,
             Attempt::NotLeader => Ok(Attempt::NotLeader),
         }
@@ -181,16 +184,9 @@ impl NodeCore {
         }
     }
 
-    /// Returns the voter that should take over when this node stops: the one with the longest log, and then with the highest
-    /// priority. Returns `None` if this node does not lead, or if no voter can take over.
+    /// Returns the voter that should take over when this node stops, if this node leads.
     pub(crate) fn successor(&self) -> Option<NodeId> {
-        let status = self.view.status();
-        let peers = status.peers.iter().filter(|peer| {
-            peer.replicating && self.is_active(peer) && status.membership.voters().any(|node| node == peer.node)
-        });
-        let best =
-            self.in_cluster(|cluster| peers.max_by_key(|peer| (peer.matched, cluster.priorities.of(peer.node))))?;
-        (status.leader == Some(status.node)).then_some(best.node)
+        members::successors(self, &self.view.status()).first().map(|peer| peer.node)
     }
 }
 

@@ -21,7 +21,8 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::apply::machine::app_runtime;
 use crate::node_core::NodeCore;
-use crate::node_core::tasks::clocks::Clocks;
+use crate::node_core::tasks::app::clocks;
+use crate::node_core::tasks::app::clocks::Clocks;
 use crate::util::sync::lock;
 use jobs::Jobs;
 use queries::Queries;
@@ -137,7 +138,7 @@ impl Threads {
 impl NodeCore {
     pub(crate) fn app_report(&self) -> Option<AppReport> {
         let (app, mut report) = (self.app.as_ref()?, AppReport::default());
-        (report.name, report.version, report.time_ms) = (app.name.clone(), app.version, self.wall_ms());
+        (report.name, report.version, report.time_ms) = (app.name.clone(), app.version, clocks::wall_ms(self));
         (report.wants_leader, report.process) = (app.wants_leader(), app.process());
         if let Some(summary) = app.summary() {
             (report.active_version, report.is_on_leader) = (summary.version, summary.is_on_leader);

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::NodeConfig;
 use crate::apply::access_floor::AccessFloor;
+use crate::node_core::tasks::revision_bump;
 use crate::node_core::{NodeCore, RETRY_INTERVAL};
 use crate::util::sync::lock;
 use crate::view::Stall;
@@ -78,7 +79,7 @@ impl NodeCore {
     /// Fails while the state machine is loading a snapshot, because a read would block a runtime thread until it has finished.
     /// Also fails while a restored state awaits its jump.
     pub(crate) fn check_loaded(&self) -> Result<()> {
-        self.check_jumped().map_err(ClientError::unavailable)?;
+        revision_bump::check_jumped(self).map_err(ClientError::unavailable)?;
         if !self.snapshots.is_loading() {
             return Ok(());
         }
@@ -87,9 +88,9 @@ impl NodeCore {
 
     /// Waits until [`check_loaded`](NodeCore::check_loaded) passes, for at most the request timeout.
     pub(crate) async fn wait_until_loaded(&self) -> Result<()> {
-        if self.snapshots.is_loading() || self.awaits_jump() {
+        if self.snapshots.is_loading() || revision_bump::awaits_jump(self) {
             let loaded = async {
-                while self.snapshots.is_loading() || self.awaits_jump() {
+                while self.snapshots.is_loading() || revision_bump::awaits_jump(self) {
                     self.check_serves()?;
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }
@@ -104,7 +105,7 @@ impl NodeCore {
 
     /// Fails if the node is unavailable. An initial member of a new cluster is available, and its requests wait for the bootstrap.
     pub(crate) fn check_available(&self) -> Result<()> {
-        if let Some(why) = self.removed() {
+        if let Some(why) = self.standing.exclusion() {
             return Err(ClientError::unavailable(why));
         }
         if self.view.leader().is_none() && self.view.failure().is_some() {

@@ -145,7 +145,7 @@ impl NodeCore {
             || is_app
             || is_revocation && self.access_control().is_some_and(|control| control.uses_level_3());
         for member @ &Member { node, .. } in &self.view.status().membership.members {
-            let why = match self.level_of(member).filter(|known| known.is_first_hand || known.level >= needed) {
+            let why = match self.members.level_of(member).filter(|known| known.is_first_hand || known.level >= needed) {
                 Some(known) if known.level < needed => format!(
                     "node {node} runs an older version that cannot apply this command; upgrade every member first"
                 ),

@@ -14,5 +14,5 @@ pub(super) mod quota;
 pub(super) mod relay;
 pub(super) mod service;
 pub(super) mod snapshots;
-mod space;
 pub(super) mod store_limits;
+mod write_checks;

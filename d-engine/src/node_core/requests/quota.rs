@@ -4,28 +4,19 @@
 //! Writes that are already in flight can exceed the quota. `raft.max_unapplied_bytes` bounds their encoded size, and `history_reservation.rs` the
 //! values that they copy into the history.
 
-use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
-use d_engine_api::{NodeReport, Quota, Reason, Result};
+use d_engine_api::{Quota, Reason, Result};
 use d_engine_core::command::{KvOp, KvPut, KvTxn};
-use d_engine_core::{KvCommand, KvRequest, MemberKind};
-use d_engine_raft::NodeId;
-use futures_util::future::join_all;
-use tokio::time::Instant;
+use d_engine_core::{KvCommand, KvRequest};
 
 use super::history_reservation::Copies;
 use crate::NodeConfig;
 use crate::host::memory;
 use crate::node_core::NodeCore;
-use crate::util::sync::lock;
 use crate::util::threads::spawn_blocking;
 
-/// The interval at which a node asks the other voters for their quotas.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Less data than this fits on any member, so the node measures and asks nothing.
 const SMALL_BYTES: u64 = 512 << 10;
 /// A generous estimate of the memory that a command adds, as a multiple of its encoded size.
@@ -34,8 +25,6 @@ const GROWTH_FACTOR: u64 = 64;
 const HISTORY_BYTES_DEFAULT: u64 = 8 << 30;
 /// An estimate of the memory that a lease needs outside the store: its table entry, and its timers on the leader.
 const LEASE_BYTES: u64 = 320;
-/// How long the data size and memory shortage of a silent voter remain valid. A node that is short of memory may respond late.
-const REPORT_VALID_FOR: Duration = Duration::from_secs(10);
 const UNLIMITED: u64 = u64::MAX;
 
 /// What a node knows about the quotas of its cluster.
@@ -46,8 +35,6 @@ pub(crate) struct Quotas {
     unchecked_until: AtomicU64,
     own_max: AtomicU64,
     is_memory_short: AtomicBool,
-    /// The last report of each other voter. It stays while the voter is down, because the data must fit when it returns.
-    peers: Mutex<BTreeMap<NodeId, (Quota, Instant)>>,
     pub(crate) copies: Copies,
 }
 
@@ -59,7 +46,6 @@ impl Quotas {
             unchecked_until: 0.into(),
             own_max: own_max.into(),
             is_memory_short: false.into(),
-            peers: Mutex::default(),
             copies: Copies::default(),
         }
     }
@@ -103,14 +89,7 @@ impl NodeCore {
 
     /// Returns the quota that limits the cluster, as far as this node knows: one that is exceeded, or else the smallest.
     pub(crate) fn quota(&self) -> Option<Quota> {
-        let (own, data) = (self.own_quota(), self.data_bytes());
-        let peers = lock(&self.quotas.peers);
-        let peers = peers.values().copied().map(|(mut peer, _)| {
-            // Every replica holds the same data, and the local figure is the more recent one.
-            peer.data_bytes = data.unwrap_or(peer.data_bytes);
-            peer
-        });
-        own.into_iter().chain(peers).min_by_key(|quota| (!quota.is_exceeded(), quota.max_bytes))
+        self.members.tightest_quota(self.own_quota(), self.data_bytes())
     }
 
     /// Returns `None` if this node has no quota, or does not keep key-value data in memory.
@@ -164,48 +143,15 @@ impl NodeCore {
         });
     }
 
-    pub(crate) fn needs_peer_quotas(&self) -> bool {
-        let bytes = self.data_bytes().unwrap_or_else(|| self.quotas.proposed.load(Ordering::Relaxed));
-        let is_key_value = || self.machine.ask(|machine| machine.key_value_counts()).flatten().is_some();
-        (bytes >= SMALL_BYTES || !lock(&self.quotas.peers).is_empty()) && is_key_value()
+    pub(crate) fn may_reach_quota(&self) -> bool {
+        self.quota().is_some_and(|quota| quota.data_bytes >= SMALL_BYTES)
     }
 
-    /// A node whose data is on disk learns the size of the data only from its peers' reports.
+    /// A leader whose data is on disk learns the size of the data only from its peers' reports.
     pub(crate) fn depends_on_peer_quotas(&self) -> bool {
-        self.data_bytes().is_none() && !lock(&self.quotas.peers).is_empty()
-    }
-
-    pub(crate) async fn update_peer_quotas(&self) {
-        let mut voters = self.view.status().membership.members;
-        voters.retain(|member| member.kind != MemberKind::Learner && member.node != self.id());
-        lock(&self.quotas.peers).retain(|node, _| voters.iter().any(|voter| voter.node == *node));
-        let update = async |node: NodeId| {
-            let report = self.poll(node).await.filter(|report| report.status.node == node);
-            let mut peers = lock(&self.quotas.peers);
-            match report.map(|report| report.quota) {
-                Some(Some(quota)) => drop(peers.insert(node, (quota, Instant::now()))),
-                Some(None) => drop(peers.remove(&node)),
-                // Only the size of its quota remains true while it is down.
-                None => {
-                    if let Some((last, _)) = peers.get_mut(&node).filter(|(_, at)| at.elapsed() >= REPORT_VALID_FOR) {
-                        (last.data_bytes, last.is_memory_short) = (0, false);
-                    }
-                }
-            }
-            drop(peers);
-            self.schedule_check(0);
-        };
-        join_all(voters.iter().map(|voter| update(voter.node))).await;
-    }
-
-    /// Asks another member for its report.
-    pub(crate) async fn poll(&self, node: NodeId) -> Option<NodeReport> {
-        // Unlike `ask_report`, this connection stays open.
-        #[cfg(feature = "server")]
-        if let Some(connection) = self.transport.connection_to(node) {
-            return connection.report(Instant::now() + POLL_INTERVAL).await.ok();
-        }
-        self.transport.ask_report(node, &self.view.address_of(node)?).await.ok()
+        self.quotas.proposed.load(Ordering::Relaxed) >= SMALL_BYTES
+            && self.data_bytes().is_none()
+            && self.quota().is_some()
     }
 }
 

@@ -213,25 +213,21 @@ pub(crate) fn take_peer_event(events: &EventLoop, node: &Weak<NodeCore>, event: 
                 feature_level: hello.feature_level,
             });
             if let Some(node) = node.upgrade() {
-                node.limits.expire(hello.node);
+                node.members.with(hello.node, |known| known.greet(&hello));
                 node.view.adopt_clock_drift(hello.clock_drift_ppm);
                 let advertised = hello.is_advertised.then_some(hello.address);
-                node.in_cluster(|cluster| {
-                    cluster.versions.insert(hello.node, (hello.incarnation, hello.feature_level));
-                    cluster.addresses.note(hello.node, hello.incarnation, advertised);
-                    cluster.priorities.interrupt(hello.node);
-                });
+                crate::util::sync::lock(&node.addresses).note(hello.node, hello.incarnation, advertised);
             }
         }
         PeerEvent::Unreachable { to, why } => {
             if let Some(node) = node.upgrade() {
-                node.in_cluster(|cluster| cluster.unreachable.insert(to, why));
+                node.members.with(to, |known| known.unreachable = Some(why));
             }
             events.report(Input::Unreachable { to });
         }
         PeerEvent::Connected { to } => {
             if let Some(node) = node.upgrade() {
-                node.in_cluster(|cluster| cluster.unreachable.remove(&to));
+                node.members.with(to, |known| known.unreachable = None);
             }
         }
     }

@@ -1,5 +1,8 @@
 //! The leader's background work for an application: installing it, firing its timers and migrating its rows.
 
+pub(crate) mod clocks;
+pub(super) mod threads;
+
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,6 +17,7 @@ use tokio::time::sleep;
 
 use crate::node_core::NodeCore;
 use crate::node_core::requests::app::App;
+use crate::node_core::tasks::running;
 use crate::transport::Attempt;
 
 /// The interval at which the leader checks whether a timer is due.
@@ -28,7 +32,7 @@ const INSTALL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) async fn install_app(node: Weak<NodeCore>) {
     let (mut is_blocked, mut ran_here) = (false, None);
     loop {
-        let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
+        let Some(node) = running(&node) else { return };
         let Some(app) = &node.app else { return };
         if !app.is_installed() && node.local_status(app).await.is_ok_and(|status| status.active_version > 0) {
             app.is_installed.store(true, Ordering::Relaxed);
@@ -62,12 +66,12 @@ pub(super) async fn install_app(node: Weak<NodeCore>) {
 pub(super) async fn fire_timers(node: Weak<NodeCore>) {
     let mut commands = 1;
     loop {
-        let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
+        let Some(node) = running(&node) else { return };
         let Some(app) = &node.app else { return };
         let has_more = match app.is_on_leader() {
             _ if !node.leads() => Ok(false),
-            true => node.execute_due(app).await,
-            false => node.fire_due(app, commands).await.map(|fired| fired == commands * MAX_TIMERS_FIRED),
+            true => execute_due(&node, app).await,
+            false => fire_due(&node, app, commands).await.map(|fired| fired == commands * MAX_TIMERS_FIRED),
         };
         let pause = match has_more {
             Ok(true) => {
@@ -88,37 +92,35 @@ pub(super) async fn fire_timers(node: Weak<NodeCore>) {
     }
 }
 
-impl NodeCore {
-    /// Gives the executor the work that is due, and returns whether there was any.
-    async fn execute_due(&self, app: &App) -> Result<bool> {
-        let task = match app.summary() {
-            Some(summary) if summary.migrating_from.is_some() => Task::Migrate,
-            Some(summary) if summary.next_work_ms.is_some_and(|at_ms| at_ms <= self.wall_ms()) => Task::Tidy,
-            _ => return Ok(false),
-        };
-        // A batch of slow timers can take longer than a request may.
-        match self.execute(app, task, None, self.deadline() + Duration::from_secs(3600)).await? {
-            Some(Attempt::Done(reply)) => outcome_of(reply).map(|(_, outcome)| outcome != KvOutcome::AppStale),
-            _ => Ok(false),
-        }
+/// Gives the executor the work that is due, and returns whether there was any.
+async fn execute_due(node: &NodeCore, app: &App) -> Result<bool> {
+    let task = match app.summary() {
+        Some(summary) if summary.migrating_from.is_some() => Task::Migrate,
+        Some(summary) if summary.next_work_ms.is_some_and(|at_ms| at_ms <= clocks::wall_ms(node)) => Task::Tidy,
+        _ => return Ok(false),
+    };
+    // A batch of slow timers can take longer than a request may.
+    match node.execute(app, task, None, node.deadline() + Duration::from_secs(3600)).await? {
+        Some(Attempt::Done(reply)) => outcome_of(reply).map(|(_, outcome)| outcome != KvOutcome::AppStale),
+        _ => Ok(false),
     }
+}
 
-    /// Proposes `commands` times to fire timers if one is due, and returns how many have fired.
-    async fn fire_due(&self, app: &App, commands: usize) -> Result<usize> {
-        if self.local_status(app).await?.next_timer_ms.is_none_or(|at_ms| at_ms > self.wall_ms()) {
-            return Ok(0);
-        }
-        let command = KvCommand::AppFire { stamp: Stamp::default(), app: app.name.clone() }.encode();
-        let fires = (0..commands).map(|_| self.propose_until(command.clone(), Forward::Never, self.deadline()));
-        let mut total = 0;
-        for reply in join_all(fires).await {
-            if let (_, KvOutcome::AppFired { fired, failed, .. }) = outcome_of(reply?)? {
-                total += fired as usize;
-                if failed > 0 {
-                    tracing::warn!(app = app.name, failed, "timers panicked or exceeded a limit, and had no effect");
-                }
+/// Proposes `commands` times to fire timers if one is due, and returns how many have fired.
+async fn fire_due(node: &NodeCore, app: &App, commands: usize) -> Result<usize> {
+    if node.local_status(app).await?.next_timer_ms.is_none_or(|at_ms| at_ms > clocks::wall_ms(node)) {
+        return Ok(0);
+    }
+    let command = KvCommand::AppFire { stamp: Stamp::default(), app: app.name.clone() }.encode();
+    let fires = (0..commands).map(|_| node.propose_until(command.clone(), Forward::Never, node.deadline()));
+    let mut total = 0;
+    for reply in join_all(fires).await {
+        if let (_, KvOutcome::AppFired { fired, failed, .. }) = outcome_of(reply?)? {
+            total += fired as usize;
+            if failed > 0 {
+                tracing::warn!(app = app.name, failed, "timers panicked or exceeded a limit, and had no effect");
             }
         }
-        Ok(total)
     }
+    Ok(total)
 }

@@ -10,13 +10,12 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use d_engine_core::{KvCommand, StateMachine};
 
+pub(crate) use crate::data_dir::files::SHORT_JUMP;
 use crate::data_dir::restore_marker;
 use crate::node_core::NodeCore;
 
 /// No jump goes further, so that revisions stay exact as JavaScript numbers (below 2⁵³). The clock reaches it in 2112.
 pub(crate) const JUMP_MAX: u64 = 1 << 52;
-/// The file in a restored data directory that selects the short scale. It is not part of the state, so that 0.3.1 can open that.
-pub(crate) const SHORT_JUMP: &str = "SHORT_JUMP";
 /// The short scale begins on 1 January 2025, above any revision that a cluster reaches without a jump.
 const SHORT_EPOCH: Duration = Duration::from_secs(1_735_689_600);
 const SHORT_START: u64 = 1_000_000_000_000;
@@ -34,56 +33,54 @@ impl Awaited {
     }
 }
 
-impl NodeCore {
-    /// Whether clients must wait for the jump.
-    pub(crate) fn awaits_jump(&self) -> bool {
-        self.jump.0.load(Ordering::Acquire) && self.revision_before_jump().is_some()
-    }
+/// Whether clients must wait for the jump.
+pub(crate) fn awaits_jump(node: &NodeCore) -> bool {
+    node.jump.0.load(Ordering::Acquire) && revision_before_jump(node).is_some()
+}
 
-    /// Why the node serves no client, if it awaits the jump.
-    pub(crate) fn check_jumped(&self) -> Result<(), String> {
-        if !self.awaits_jump() {
-            return Ok(());
-        }
-        Err(format!(
-            "node {} was restored, and serves no requests until a leader has moved the revision forward; start a \
-             majority of the restored members",
-            self.id()
-        ))
+/// Why the node serves no client, if it awaits the jump.
+pub(crate) fn check_jumped(node: &NodeCore) -> Result<(), String> {
+    if !awaits_jump(node) {
+        return Ok(());
     }
+    Err(format!(
+        "node {} was restored, and serves no requests until a leader has moved the revision forward; start a \
+         majority of the restored members",
+        node.id()
+    ))
+}
 
-    #[cold]
-    fn revision_before_jump(&self) -> Option<u64> {
-        let counts = self.machine.ask(|machine| machine.key_value_counts()).flatten()?;
-        self.jump.0.fetch_and(counts.awaits_jump, Ordering::Release);
-        counts.awaits_jump.then_some(counts.revision)
-    }
+#[cold]
+fn revision_before_jump(node: &NodeCore) -> Option<u64> {
+    let counts = node.machine.ask(|machine| machine.key_value_counts()).flatten()?;
+    node.jump.0.fetch_and(counts.awaits_jump, Ordering::Release);
+    counts.awaits_jump.then_some(counts.revision)
+}
 
-    fn jump_from(&self, revision: u64) -> KvCommand {
-        let now = self.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default();
-        if restore_marker::is_set(&self.config.node.data_dir, SHORT_JUMP) {
-            if let Some(to) = short_scale(now).filter(|to| *to > revision) {
-                return KvCommand::Jump { by: 1, to };
-            }
-            tracing::warn!(
-                node = self.id(),
-                revision,
-                "the restored revision is ahead of the 14-digit scale, so it jumps to the time in microseconds; clients \
-                 written in Lua cannot watch from such revisions"
-            );
-        }
-        let to = long_scale(now);
-        if to > revision {
+fn jump_from(node: &NodeCore, revision: u64) -> KvCommand {
+    let now = node.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default();
+    if restore_marker::is_set(&node.config.node.data_dir, SHORT_JUMP) {
+        if let Some(to) = short_scale(now).filter(|to| *to > revision) {
             return KvCommand::Jump { by: 1, to };
         }
         tracing::warn!(
-            node = self.id(),
+            node = node.id(),
             revision,
-            "the restored revision is ahead of this machine's clock in microseconds, so it grows by only \
-             {JUMP_WITHOUT_CLOCK}; check the clock. Restoring the same archive again would repeat fencing tokens"
+            "the restored revision is ahead of the 14-digit scale, so it jumps to the time in microseconds; clients \
+             written in Lua cannot watch from such revisions"
         );
-        KvCommand::Jump { by: JUMP_WITHOUT_CLOCK, to }
     }
+    let to = long_scale(now);
+    if to > revision {
+        return KvCommand::Jump { by: 1, to };
+    }
+    tracing::warn!(
+        node = node.id(),
+        revision,
+        "the restored revision is ahead of this machine's clock in microseconds, so it grows by only \
+         {JUMP_WITHOUT_CLOCK}; check the clock. Restoring the same archive again would repeat fencing tokens"
+    );
+    KvCommand::Jump { by: JUMP_WITHOUT_CLOCK, to }
 }
 
 fn long_scale(now: Duration) -> u64 {
@@ -100,9 +97,9 @@ fn short_scale(now: Duration) -> Option<u64> {
 pub(super) async fn jump(node: Weak<NodeCore>) {
     while let Some(node) = node.upgrade() {
         let Ok(events) = node.serving() else { return };
-        let Some(revision) = node.revision_before_jump() else { return };
+        let Some(revision) = revision_before_jump(&node) else { return };
         if node.view.leader() == Some(node.id()) {
-            let reply = events.propose(node.jump_from(revision).encode(), node.deadline()).map(|sent| sent.reply());
+            let reply = events.propose(jump_from(&node, revision).encode(), node.deadline()).map(|sent| sent.reply());
             if let Ok(reply) = reply {
                 // The next check shows the outcome.
                 let _ = reply.await;

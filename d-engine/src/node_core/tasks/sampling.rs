@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::apply::read_pool::job;
 use crate::metrics::{StorageSizes, StoreMetrics};
 use crate::node_core::NodeCore;
+use crate::node_core::tasks::running;
 use crate::util::sync::lock;
 use crate::util::threads::spawn_blocking;
 
@@ -16,7 +17,7 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(15);
 
 pub(super) async fn report_regularly(node: Weak<NodeCore>) {
     loop {
-        let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
+        let Some(node) = running(&node) else { return };
         node.report();
         drop(node);
         tokio::time::sleep(INTERVAL).await;
@@ -28,7 +29,7 @@ pub(super) async fn measure_storage(node: Weak<NodeCore>) {
     loop {
         let Some(dir) = node.upgrade().map(|node| node.config.node.data_dir.clone()) else { return };
         let sizes = spawn_blocking(move || StorageSizes::of(&dir)).await;
-        let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
+        let Some(node) = running(&node) else { return };
         *lock(&node.storage_sizes) = sizes.ok().flatten();
         drop(node);
         tokio::time::sleep(MEASURE_INTERVAL).await;
@@ -38,7 +39,7 @@ pub(super) async fn measure_storage(node: Weak<NodeCore>) {
 /// Exports the stores' own metrics. They are collected on the read pool, because a store may block.
 pub(super) async fn report_stores(node: Weak<NodeCore>) {
     let Some(mut exported) = node.upgrade().map(|node| StoreMetrics::new(node.id())) else { return };
-    while let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) {
+    while let Some(node) = running(&node) {
         let view = Arc::clone(&node.view);
         let (collect, collected) = job(move |machine| [("log", view.log.metrics()), ("data", machine.store_metrics())]);
         // If the pool is busy, this round is skipped.
@@ -55,7 +56,7 @@ pub(super) async fn report_stores(node: Weak<NodeCore>) {
 #[cfg(feature = "server")]
 pub(super) async fn watch_space(node: Weak<NodeCore>) {
     loop {
-        let Some(node) = node.upgrade().filter(|node| node.events.takes_calls()) else { return };
+        let Some(node) = running(&node) else { return };
         let sample = move || lock(&node.space).sample(&node.config.node.data_dir, node.clock.now());
         // An error means that the runtime is shutting down.
         let _ = spawn_blocking(sample).await;

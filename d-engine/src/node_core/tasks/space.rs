@@ -1,5 +1,10 @@
 //! Measures the free disk space, and holds the reserve until a write needs it.
 
+pub(super) mod log_limit;
+pub(super) mod quorum;
+pub(super) mod quota;
+pub(super) mod relief;
+
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
@@ -12,6 +17,7 @@ use d_engine_core::platform;
 use crate::data_dir::reserve;
 use crate::host::room::{Level, Margins, Room, Volume};
 use crate::node_core::NodeCore;
+use crate::node_core::tasks::running;
 use crate::util::threads::spawn_blocking;
 
 /// The interval between two measurements while there is ample space. The headroom lasts for several at any write rate.
@@ -26,13 +32,13 @@ pub(super) fn watch(node: &Arc<NodeCore>, dir: OpenDirectory) -> impl Future<Out
     let is_data_on_disk = counts.is_some_and(|counts| counts.memory_bytes.is_none());
     let mut gauge = Gauge { dir, is_data_on_disk, room: Room::default(), can_reserve: true };
     gauge.measure(false);
-    node.note_room(gauge.room);
+    note_room(node, gauge.room);
     let node = Arc::downgrade(node);
     async move {
         loop {
             tokio::time::sleep(if gauge.room.level == Level::Ample { INTERVAL } else { SHORT_INTERVAL }).await;
-            let serving = || node.upgrade().filter(|node| node.events.takes_calls());
-            let Some(is_blocked) = serving().map(|node| node.is_blocked_by_full_disk()) else { return };
+            let serving = || running(&node);
+            let Some(is_blocked) = serving().map(|node| is_blocked_by_full_disk(&node)) else { return };
             let measure = move || {
                 gauge.measure(is_blocked);
                 gauge
@@ -40,7 +46,7 @@ pub(super) fn watch(node: &Arc<NodeCore>, dir: OpenDirectory) -> impl Future<Out
             // An error means that the runtime is shutting down.
             let (Ok(measured), Some(node)) = (spawn_blocking(measure).await, serving()) else { return };
             gauge = measured;
-            node.note_room(gauge.room);
+            note_room(&node, gauge.room);
         }
     }
 }
@@ -93,19 +99,17 @@ fn device(path: &Path) -> Option<u64> {
     path.metadata().ok().map(|found| platform::device(&found))
 }
 
-impl NodeCore {
-    fn is_blocked_by_full_disk(&self) -> bool {
-        self.events.shortage() == FailureKind::DiskFull && self.view.status().full.is_some()
-    }
+fn is_blocked_by_full_disk(node: &NodeCore) -> bool {
+    node.events.shortage() == FailureKind::DiskFull && node.view.status().full.is_some()
+}
 
-    /// Publishes a measurement, and logs the start and the end of a shortage.
-    fn note_room(&self, room: Room) {
-        let before = self.space_shortage();
-        self.view.space.set_room(room);
-        match (before, self.space_shortage()) {
-            (None, Some(why)) => tracing::error!(node = self.id(), "{why}"),
-            (Some(_), None) => tracing::info!(node = self.id(), "the disk has room again"),
-            _ => {}
-        }
+/// Publishes a measurement, and logs the start and the end of a shortage.
+fn note_room(node: &NodeCore, room: Room) {
+    let before = node.space_shortage();
+    node.view.space.set_room(room);
+    match (before, node.space_shortage()) {
+        (None, Some(why)) => tracing::error!(node = node.id(), "{why}"),
+        (Some(_), None) => tracing::info!(node = node.id(), "the disk has room again"),
+        _ => {}
     }
 }

@@ -17,9 +17,10 @@ use super::{CHUNK_BYTES, Survivor, not_recoverable};
 use crate::apply::last_applied::apply_and_advance;
 use crate::backend::has_sled_log;
 use crate::damage::{Marker, Stage, is_damage, unless_panic};
+use crate::data_dir::files::{self, LOG};
 use crate::data_dir::machine_name;
 use crate::data_dir::seal::{SEAL, is_sealed};
-use crate::data_dir::stale::{self, KV, STALE};
+use crate::data_dir::stale::{self, KV};
 use crate::data_dir::volume;
 use crate::lifecycle::belonging::claim_state;
 use crate::rebuild::replay::export;
@@ -29,8 +30,6 @@ use crate::snapshots::store::check::{stored, verify};
 use crate::snapshots::store::{Configuration, Record};
 use crate::util::fs::{FileLock, io_error, lock, parent};
 use crate::{NodeConfig, NodeId};
-
-const LOG: &str = "log";
 
 /// Options for [`Survivor::salvage`].
 #[derive(Debug, Clone, Copy, Default)]
@@ -217,11 +216,9 @@ impl Salvage {
     /// Opens new stores, and loads the stored state into them if all of it is readable and belongs to the cluster of `identity`.
     fn state(&self, identity: Option<Identity>) -> Result<(NodeStores, PathBuf), Error> {
         let is_state = |name: &str| {
-            let is_label = name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_');
-            !is_label
+            files::role_of(name).is_none_or(|role| role == files::Role::State)
                 && !name.starts_with('.')
-                && !name.contains("damaged")
-                && ![LOG, STALE, "snapshots", "lost+found"].contains(&name)
+                && name != "lost+found"
         };
         let mut exported = None;
         if let Some((stores, dir)) = self.open_copy("state", is_state)? {

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{App, before};
 use crate::event_loop::Kind;
+use crate::node_core::tasks::app::clocks;
 use crate::node_core::{NodeCore, RETRY_INTERVAL};
 use crate::transport::Attempt;
 
@@ -60,7 +61,7 @@ impl NodeCore {
     ) -> BoxFuture<'a, Result<Attempt<Reply>>> {
         Box::pin(async move {
             let mut command = command.clone();
-            if self.in_cluster(|cluster| cluster.versions.get(&leader).is_some_and(|(_, level)| *level < 4))
+            if self.members.greeted_level(leader).is_some_and(|level| level < 4)
                 && let KvRequest { command: KvCommand::AppSubmit { app, call }, session, .. } = decode(&command)?
             {
                 let plain = before(deadline, || self.without_details(app, *call)).await?;
@@ -180,9 +181,9 @@ impl NodeCore {
     }
 
     async fn stamp(&self, app: &App, deadline: Instant) -> Result<Stamp> {
-        let time_ms = match self.agreed_time_ms(app) {
+        let time_ms = match clocks::agreed_time_ms(self, app) {
             Some(time_ms) => time_ms,
-            None => before(deadline, || self.agree_on_time(app)).await?,
+            None => before(deadline, || clocks::agree_on_time(self, app)).await?,
         };
         let (key, counter) = &app.seeds;
         Ok(Stamp::new(time_ms, key.hash_one(counter.fetch_add(1, Ordering::Relaxed))))

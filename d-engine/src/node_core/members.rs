@@ -1,0 +1,262 @@
+//! The table of what the other members report.
+//!
+//! A member's feature level, store limits and quota still apply while it is down, so they are stored, and passed on to other members.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use d_engine_api::{MemberLevel, NodeReport, Quota};
+use d_engine_core::directory::OpenDirectory;
+use d_engine_core::{Member, StoreLimits};
+use d_engine_raft::{NodeId, PeerStatus, Status};
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::NodeCore;
+use super::tasks::running;
+use crate::data_dir;
+use crate::util::sync::lock;
+use crate::util::threads::spawn_blocking;
+
+/// How often the voters are asked while the cluster is in use, and how long they have to respond.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// How often they are asked while writes depend on their reports.
+const SHORT_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a report describes a member's condition. A node that is short of memory may respond late.
+const VALID_FOR: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(crate) struct Members(Mutex<BTreeMap<NodeId, Known>>);
+
+#[derive(Default)]
+pub(crate) struct Known {
+    /// The level is 0 if it is unknown.
+    pub(crate) facts: MemberLevel,
+    report: Option<(Arc<NodeReport>, Instant)>,
+    /// The member has reported since it last connected.
+    is_current: bool,
+    is_voter: bool,
+    /// Cleared by the task that follows the priorities.
+    pub(crate) has_reconnected: bool,
+    pub(crate) unreachable: Option<String>,
+}
+
+impl Known {
+    /// Records a handshake. The member may have restarted with another version or other settings.
+    #[cfg(feature = "server")]
+    pub(crate) fn greet(&mut self, hello: &d_engine_api::Hello) {
+        (self.facts.incarnation, self.facts.level) = (hello.incarnation, hello.feature_level);
+        (self.facts.is_first_hand, self.is_current, self.has_reconnected) = (true, false, true);
+    }
+
+    pub(crate) fn recent(&self) -> Option<&NodeReport> {
+        self.report.as_ref().filter(|(_, at)| at.elapsed() < VALID_FOR).map(|(report, _)| &**report)
+    }
+}
+
+impl Members {
+    pub(crate) fn with<T>(&self, node: NodeId, f: impl FnOnce(&mut Known) -> T) -> T {
+        f(lock(&self.0)
+            .entry(node)
+            .or_insert_with(|| Known { facts: MemberLevel::new(node, 0, 0), ..Known::default() }))
+    }
+
+    pub(crate) fn list<T>(&self, f: impl Fn(&Known) -> Option<T>) -> Vec<T> {
+        lock(&self.0).values().filter_map(f).collect()
+    }
+
+    /// The peers that have connected since this node started. They need not be members.
+    pub(crate) fn greeted(&self) -> Vec<NodeId> {
+        self.list(|known| known.facts.is_first_hand.then_some(known.facts.node))
+    }
+
+    pub(crate) fn greeted_level(&self, node: NodeId) -> Option<u32> {
+        self.with(node, |known| known.facts.is_first_hand.then_some(known.facts.level))
+    }
+
+    pub(crate) fn level_of(&self, member: &Member) -> Option<MemberLevel> {
+        Some(lock(&self.0).get(&member.node)?.facts).filter(|it| it.incarnation == member.incarnation && it.level > 0)
+    }
+
+    pub(crate) fn facts(&self, status: &Status) -> Vec<MemberLevel> {
+        self.list(|known| {
+            status.membership.member(known.facts.node).filter(|it| it.node != status.node).map(|_| known.facts)
+        })
+    }
+
+    pub(crate) fn store_limits(&self) -> StoreLimits {
+        lock(&self.0).values().map(|known| known.facts.store_limits).fold(StoreLimits::FULL, StoreLimits::and)
+    }
+
+    /// Returns a voter's quota that is exceeded, or else the smallest. Every replica holds the same data, and the local size is the
+    /// more recent one.
+    pub(crate) fn tightest_quota(&self, own: Option<Quota>, data_bytes: Option<u64>) -> Option<Quota> {
+        let table = lock(&self.0);
+        let others = table.values().filter(|known| known.is_voter).filter_map(|known| {
+            let mut quota = known.recent().and_then(|report| report.quota).unwrap_or_default();
+            (quota.node, quota.max_bytes) = (known.facts.node, known.facts.quota_bytes?);
+            quota.data_bytes = data_bytes.unwrap_or(quota.data_bytes);
+            Some(quota)
+        });
+        own.into_iter().chain(others).min_by_key(|quota| (!quota.is_exceeded(), quota.max_bytes))
+    }
+
+    /// Lifts the limits of former members, and adopts what the others know about members that this node has not heard from.
+    fn reconcile(&self, status: &Status) {
+        let heard = self.list(|known| Some(known.recent()?.member_levels.clone())).concat();
+        status.membership.members.iter().filter(|it| it.node != status.node).for_each(|it| self.with(it.node, |_| ()));
+        for (node, Known { facts, report, is_current, is_voter, .. }) in lock(&self.0).iter_mut() {
+            *is_voter = status.membership.is_voter(*node);
+            let Some(member) = status.membership.member(*node).filter(|_| *node != status.node) else {
+                (facts.store_limits, facts.quota_bytes, *report, *is_current) = (StoreLimits::FULL, None, None, false);
+                continue;
+            };
+            *is_current &= report.as_ref().is_some_and(|(it, _)| it.status.incarnation == member.incarnation);
+            let (about, is_own) = (heard.iter().copied().filter(|it| it.node == *node), |it: &MemberLevel| {
+                it.incarnation == member.incarnation
+            });
+            if !facts.is_first_hand
+                && let Some(level) = best_level(Some(*facts).filter(is_own), about.clone().filter(is_own))
+            {
+                (facts.incarnation, facts.level) = (member.incarnation, level);
+            }
+            for other in about.filter(|_| report.is_none()) {
+                facts.store_limits = facts.store_limits.and(other.store_limits);
+                facts.quota_bytes = facts.quota_bytes.or(other.quota_bytes);
+            }
+        }
+    }
+}
+
+/// First-hand knowledge is the most recent, and reveals a downgrade. Among memories, the highest wins, because upgrades are the rule.
+fn best_level(own: Option<MemberLevel>, heard: impl Iterator<Item = MemberLevel> + Clone) -> Option<u32> {
+    let witnessed = heard.clone().filter(|known| known.is_first_hand).min_by_key(|known| known.level);
+    let remembered = heard.chain(own).max_by_key(|known| known.level);
+    own.filter(|own| own.is_first_hand).or(witnessed).or(remembered).map(|known| known.level)
+}
+
+/// Asks a member for a fresh report, and enters it into the table.
+pub(crate) async fn fetch(node: &NodeCore, member: NodeId) -> Option<Arc<NodeReport>> {
+    let ask = async {
+        // Unlike `ask_report`, this connection stays open.
+        #[cfg(feature = "server")]
+        if let Some(connection) = node.transport.connection_to(member) {
+            return connection.report(Instant::now() + INTERVAL).await.ok();
+        }
+        node.transport.ask_report(member, &node.view.address_of(member)?).await.ok()
+    };
+    let is_member = |it: &NodeReport| {
+        it.status.node == member && [0, node.view.status().identity.cluster].contains(&it.status.cluster)
+    };
+    let report = Arc::new(ask.await.filter(is_member)?);
+    // A node that is still starting has not opened its stores, and one that is stopping has closed them.
+    if report.status.incarnation != 0 {
+        node.members.with(member, |known| {
+            let kept = known.facts.quota_bytes.filter(|_| known.is_current && !node.transport.is_in_process());
+            (known.facts.store_limits, known.facts.quota_bytes) =
+                (report.store_limits, report.quota.map(|it| it.max_bytes).or(kept));
+            (known.report, known.is_current) = (Some((Arc::clone(&report), Instant::now())), true);
+        });
+    }
+    Some(report)
+}
+
+/// Asks the leader's active followers that have not reported since they connected.
+pub(crate) async fn confirm(node: &NodeCore) {
+    let status = node.view.status();
+    node.members.reconcile(&status);
+    let is_due = |peer: &&PeerStatus| node.is_active(peer) && !node.members.with(peer.node, |known| known.is_current);
+    join_all(status.peers.iter().filter(is_due).map(|peer| fetch(node, peer.node))).await;
+}
+
+/// Ranks the voters that can take over from this node, if it leads: fit ones first, then by their logs, then by priority.
+pub(crate) fn successors(node: &NodeCore, status: &Status) -> Vec<PeerStatus> {
+    let mut peers = if status.leader == Some(status.node) { status.peers.clone() } else { Vec::new() };
+    peers.retain(|peer| peer.replicating && node.is_active(peer) && status.membership.is_voter(peer.node));
+    peers.sort_by_cached_key(|peer| {
+        node.members.with(peer.node, |known| {
+            let priority = known.report.as_ref().and_then(|(report, _)| report.leader_priority);
+            Reverse((
+                known.recent().is_none_or(is_fit),
+                peer.matched,
+                priority.unwrap_or(NodeReport::DEFAULT_LEADER_PRIORITY),
+            ))
+        })
+    });
+    peers
+}
+
+pub(crate) fn is_fit(report: &NodeReport) -> bool {
+    let cannot_execute = report.app.as_ref().is_some_and(|app| app.cannot_execute);
+    report.failure_kind.is_none() && !cannot_execute && !report.quota.is_some_and(|quota| quota.is_memory_short)
+}
+
+/// Reads the stored facts at once, and returns the task that keeps the table up to date. A small, idle cluster is not polled.
+pub(super) fn watch(node: &Arc<NodeCore>, dir: Option<OpenDirectory>) -> impl Future<Output = ()> + use<> {
+    let mut stored = dir.as_ref().map(|_| data_dir::members::read(&node.config.node.data_dir)).unwrap_or_default();
+    stored.iter().for_each(|facts| {
+        node.members
+            .with(facts.node, |known| known.facts = if known.facts.is_first_hand { known.facts } else { *facts })
+    });
+    node.members.reconcile(&node.view.status());
+    let (weak, mut polled, mut poll_at) = (Arc::downgrade(node), None, Instant::now());
+    async move {
+        loop {
+            sleep(SHORT_INTERVAL).await;
+            let Some(node) = running(&weak) else { return };
+            let (status, is_regular) = (node.view.status(), Instant::now() >= poll_at);
+            let mut others = status.membership.members.clone();
+            others.retain(|member| member.node != status.node);
+            let is_settled =
+                |member: &Member| node.members.with(member.node, |it| it.is_current && it.recent().is_none_or(is_fit));
+            let is_in_use =
+                node.leads() && polled != Some(status.last) || node.may_reach_quota() || !others.iter().all(is_settled);
+            let asks_voters =
+                is_regular && is_in_use || node.depends_on_peer_quotas() || node.leads() && node.view.space.is_short();
+            if is_regular {
+                (polled, poll_at) = (Some(status.last), Instant::now() + INTERVAL);
+            }
+            others.retain(|member| {
+                node.members
+                    .with(member.node, |it| it.unreachable.is_none() && (!it.is_current || it.is_voter && asks_voters))
+            });
+            join_all(others.iter().map(|member| fetch(&node, member.node))).await;
+            let status = node.view.status();
+            node.members.reconcile(&status);
+            let (before, facts) = (stored.clone(), node.members.facts(&status));
+            drop(node);
+            let Some(dir) = dir.clone().filter(|_| facts != stored && is_regular) else { continue };
+            match spawn_blocking(move || {
+                dir.within(|dir| data_dir::members::write(dir, &before, &facts)).map(|()| facts)
+            })
+            .await
+            {
+                Ok(Ok(facts)) => stored = facts,
+                Ok(Err(error)) => tracing::debug!(%error, "cannot store what the members have reported; will retry"),
+                Err(_) => return,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_hand_knowledge_outweighs_memories() {
+        let remembered = |level| MemberLevel::new(3, 7, level);
+        let witnessed = |level| {
+            let mut known = remembered(level);
+            known.is_first_hand = true;
+            known
+        };
+        let best = |own, heard: &[MemberLevel]| best_level(own, heard.iter().copied());
+        assert_eq!(best(None, &[]), None);
+        assert_eq!(best(Some(remembered(2)), &[remembered(3)]), Some(3), "it was upgraded while this node was down");
+        assert_eq!(best(Some(remembered(3)), &[remembered(3), witnessed(2)]), Some(2), "or downgraded");
+        assert_eq!(best(Some(witnessed(2)), &[witnessed(3)]), Some(2));
+    }
+}

@@ -1,0 +1,69 @@
+//! The list of the leader's checks of a write.
+//!
+//! The leader rejects a write before it enters the log, so members of any version can follow.
+
+use bytes::Bytes;
+use d_engine_api::{ClientError, Result};
+use d_engine_core::{KvRequest, StoreLimits};
+
+use super::history_reservation::Reservation;
+use super::quota::adds_data;
+use super::store_limits::check_fits;
+use crate::host::room::Level;
+use crate::node_core::NodeCore;
+use crate::node_core::members;
+
+impl NodeCore {
+    /// Whether [`check_write`](Self::check_write) could reject any of these commands. Almost all skip it.
+    pub(crate) fn needs_checks(&self, commands: &[Bytes]) -> bool {
+        self.exceeded_quota(commands.iter().map(Bytes::len).sum()).is_some()
+            || self.view.space.is_short()
+            || commands.iter().any(|command| !self.fits_every_store(command) || self.copying(command).is_some())
+    }
+
+    /// The caller holds the reservation until the command is applied.
+    pub(crate) async fn check_write(&self, command: &Bytes) -> Result<Option<Reservation<'_>>> {
+        if !self.fits_every_store(command) {
+            members::confirm(self).await;
+            check_fits(command, self.is_known_to_speak_key_value(), self.store_limits())?;
+        }
+        self.check_space(command)?;
+        self.check_quota(command)?;
+        let Some(copying) = self.copying(command) else { return Ok(None) };
+        self.reserve_copies(copying).await
+    }
+
+    /// Returns the limits that satisfy the stores of all members, as far as this node knows them.
+    pub(crate) fn store_limits(&self) -> StoreLimits {
+        self.own_limits.and(self.members.store_limits())
+    }
+
+    fn fits_every_store(&self, command: &Bytes) -> bool {
+        command.len() <= StoreLimits::LOWEST.client_key_bytes()
+            || check_fits(command, self.is_known_to_speak_key_value(), StoreLimits::LOWEST).is_ok()
+    }
+
+    /// Rejects a key-value command that adds data if this node is the leader, and it or its quorum is short of space.
+    fn check_space(&self, command: &Bytes) -> Result<()> {
+        let is_rejected = self.view.space.is_short()
+            && self.view.leader() == Some(self.id())
+            && self.is_known_to_speak_key_value()
+            && KvRequest::decode_bytes(command.clone()).is_ok_and(|request| adds_data(&request));
+        if !is_rejected {
+            return Ok(());
+        }
+        let nodes: Vec<_> = self.view.space.short_nodes(self.id()).iter().map(|node| format!("node {node}")).collect();
+        // Clients and the etcd port recognise a full disk by the words "no space left".
+        Err(ClientError::unavailable(format!(
+            "the disk is full (no space left for more data on {}), so the write had no effect. Reads, deletes and compaction \
+             are still served, and writes will resume automatically once there is room",
+            nodes.join(" and ")
+        )))
+    }
+
+    /// Describes this node's own shortage of space, if it has one.
+    pub(crate) fn space_shortage(&self) -> Option<String> {
+        let text = "no space left for more data, because the disk is nearly full; free space, enlarge the volume or delete keys";
+        (self.view.space.room().level == Level::Short).then(|| text.to_owned())
+    }
+}

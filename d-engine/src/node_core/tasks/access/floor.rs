@@ -1,0 +1,56 @@
+//! Asks the leader for the access floor of a node that cannot reach its own, or does not know it.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use d_engine_api::admission::AccessState;
+use d_engine_api::answer_of;
+use d_engine_core::command::AccessChange;
+use d_engine_core::{KvAnswer, KvCommand, KvQuery, LogId};
+use d_engine_raft::NodeId;
+use tokio::time::{Instant, sleep};
+
+use crate::apply::access_floor::Floor;
+use crate::node_core::NodeCore;
+use crate::util::threads::spawn_blocking;
+
+/// Short, because clients of a new member wait for the result.
+const INTERVAL: Duration = Duration::from_millis(20);
+
+/// Runs until the node's access settings are current.
+pub(crate) async fn establish(node: Weak<NodeCore>) {
+    let mut has_learned = false;
+    while let Some(node) = node.upgrade().filter(|node| node.access_state() != AccessState::Current) {
+        match node.view.leader() {
+            Some(leader) if leader != node.id() && !has_learned => has_learned = learn_floor(&node, leader).await,
+            // An error: the next round tries again.
+            Some(_) => _ = node.confirm_read(false).await,
+            None => {}
+        }
+        drop(node);
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Returns whether the floor is known now.
+async fn learn_floor(node: &NodeCore, leader: NodeId) -> bool {
+    let (floor, cluster) = (Arc::clone(&node.availability.access_floor), node.view.status().identity.cluster);
+    if matches!(floor.awaited(), Floor::At { cluster: of, .. } if of == cluster) {
+        return true;
+    }
+    let Some((is_on, at)) = access_at(node, leader).await.filter(|_| cluster != 0) else { return false };
+    spawn_blocking(move || floor.learn(cluster, is_on.then_some(at))).await.is_ok()
+}
+
+/// Returns whether access control is on, and the entry as of which that holds.
+async fn access_at(node: &NodeCore, leader: NodeId) -> Option<(bool, LogId)> {
+    let level = node.members.greeted_level(leader);
+    if level.is_some_and(|level| level < KvCommand::Access(AccessChange::Off).feature_level()) {
+        return Some((false, LogId::default()));
+    }
+    let reply = node.transport.read(leader, KvQuery::Access.encode(), Instant::now() + node.silence_max()).await?;
+    match answer_of(reply).ok()? {
+        (at, KvAnswer::Access { is_on, .. }) => Some((is_on, at)),
+        _ => None,
+    }
+}

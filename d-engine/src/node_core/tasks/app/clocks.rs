@@ -1,0 +1,129 @@
+//! Compares the leader's wall clock with those of the other voters.
+//!
+//! An application's time never goes back, so one stamp from a clock that is far ahead would fire every timer and freeze the time. The
+//! leader therefore stamps a command only if a majority of the voters, itself included, agree with its clock.
+
+use std::collections::BTreeMap;
+use std::sync::{RwLock, Weak};
+use std::time::{Duration, UNIX_EPOCH};
+
+use d_engine_api::{ClientError, Result};
+use d_engine_core::MemberKind;
+use d_engine_core::command::AppError;
+use d_engine_raft::NodeId;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+
+use crate::node_core::NodeCore;
+use crate::node_core::members;
+use crate::node_core::requests::app::{App, Shared};
+use crate::node_core::tasks::running;
+use crate::util::clock::milliseconds;
+use crate::util::sync::{read_lock, write_lock};
+
+const SKEW_MAX_MS: u64 = 10_000;
+/// The interval at which the leader reads the other clocks again.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(crate) struct Clocks {
+    known: RwLock<Known>,
+    measuring: Shared,
+}
+
+#[derive(Default)]
+struct Known {
+    /// The number of other voters that must agree. `None` before the first measurement.
+    needed: Option<usize>,
+    /// Each voter's wall clock minus this node's monotonic clock, so that a step of this node's wall clock is noticed immediately.
+    offsets_ms: BTreeMap<NodeId, u64>,
+}
+
+pub(crate) fn wall_ms(core: &NodeCore) -> u64 {
+    milliseconds(core.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+fn offset_ms(core: &NodeCore, wall_ms: u64) -> u64 {
+    wall_ms.wrapping_sub(milliseconds(core.clock.now()))
+}
+
+/// Returns the wall-clock time if the last measurements agree with it.
+pub(crate) fn agreed_time_ms(core: &NodeCore, app: &App) -> Option<u64> {
+    let (time_ms, known) = (wall_ms(core), read_lock(&app.clocks.known));
+    let own = offset_ms(core, time_ms);
+    let agreeing = known.offsets_ms.values().filter(|theirs| skew_ms(own, **theirs) <= SKEW_MAX_MS).count();
+    (agreeing >= known.needed?).then_some(time_ms)
+}
+
+/// Reads the other clocks again, and returns the wall-clock time if they agree with it.
+pub(crate) async fn agree_on_time(core: &NodeCore, app: &App) -> Result<u64> {
+    let measure = async {
+        measure_clocks(core, app, true).await;
+        Ok(())
+    };
+    app.clocks.measuring.run(measure).await?;
+    if let Some(time_ms) = agreed_time_ms(core, app) {
+        return Ok(time_ms);
+    }
+    let (own, known) = (offset_ms(core, wall_ms(core)), read_lock(&app.clocks.known));
+    let skews = known.offsets_ms.iter().map(|(node, theirs)| (node, skew_ms(own, *theirs)));
+    let skews: Vec<_> = skews
+        .filter(|(_, skew_ms)| *skew_ms > SKEW_MAX_MS)
+        .map(|(node, skew_ms)| format!("from node {node} by {} s", skew_ms.div_ceil(1000)))
+        .collect();
+    if skews.is_empty() {
+        return Err(ClientError::unavailable("the leader cannot read the clocks of a majority of the voters"));
+    }
+    let why = format!(
+        "the clock of the leader, node {}, differs {}; application commands require a majority of the voters within \
+         {} s of the leader, so correct the clocks or transfer the leadership",
+        core.id(),
+        skews.join(" and "),
+        SKEW_MAX_MS / 1000
+    );
+    Err(AppError::ClockSkew { why }.into())
+}
+
+/// With `is_urgent`, returns as soon as enough voters agree, without waiting for one that is down.
+async fn measure_clocks(core: &NodeCore, app: &App, is_urgent: bool) {
+    let members = core.view.status().membership.members;
+    let voters = members.iter().filter(|member| member.kind != MemberKind::Learner).map(|member| member.node);
+    let others: Vec<_> = voters.filter(|node| *node != core.id()).collect();
+    {
+        let mut known = write_lock(&app.clocks.known);
+        known.needed = Some(others.len().div_ceil(2));
+        known.offsets_ms.retain(|node, _| others.contains(node));
+    }
+    let mut reports = FuturesUnordered::new();
+    for node in others {
+        reports.push(members::fetch(core, node));
+    }
+    while let Some(report) = reports.next().await {
+        if let Some((node, theirs)) = report.and_then(|report| Some((report.status.node, report.app.as_ref()?.time_ms)))
+        {
+            write_lock(&app.clocks.known).offsets_ms.insert(node, offset_ms(core, theirs));
+        }
+        if is_urgent && agreed_time_ms(core, app).is_some() {
+            return;
+        }
+    }
+}
+
+fn skew_ms(own: u64, theirs: u64) -> u64 {
+    own.wrapping_sub(theirs).min(theirs.wrapping_sub(own))
+}
+
+/// Keeps the leader's measurements current. A follower discards its own, because the voters may change before it leads again.
+pub(crate) async fn watch(node: Weak<NodeCore>) {
+    loop {
+        let Some(node) = running(&node) else { return };
+        let Some(app) = &node.app else { return };
+        if node.leads() {
+            measure_clocks(&node, app, false).await;
+        } else {
+            *write_lock(&app.clocks.known) = Known::default();
+        }
+        drop(node);
+        tokio::time::sleep(MEASURE_INTERVAL).await;
+    }
+}

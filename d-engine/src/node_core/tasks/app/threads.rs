@@ -1,0 +1,173 @@
+//! Supervises the threads that run an application's code: starts an executor for each term as the leader, passes on the outcomes
+//! of its entries, and replaces threads that do not return.
+
+use std::pin::pin;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use d_engine_api::ClientError;
+use d_engine_core::command::AppError;
+use futures_util::future::{Either, join, join_all, select};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::time::{sleep, timeout};
+
+use crate::node_core::NodeCore;
+use crate::node_core::members;
+use crate::node_core::requests::app::sandbox::{CHECK_INTERVAL, Sandbox};
+use crate::node_core::requests::app::worker::{Desk, Proposed, Worker};
+use crate::node_core::requests::app::{App, Threads};
+use crate::util::sync::lock;
+
+/// How long a new leader announces commands before it runs them, which costs one more commit for each batch. Retries of the
+/// commands that were in flight arrive within this time.
+const WARY_FOR: Duration = Duration::from_secs(20);
+/// How long a former leader waits for the outcomes of its entries.
+const DRAIN_MAX: Duration = Duration::from_millis(500);
+const HAND_OVER_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Runs until it is aborted, so that the calls in flight can finish during a shutdown.
+pub(crate) async fn supervise(node: Arc<NodeCore>) {
+    let Some((app, threads)) = node.app.as_ref().and_then(|app| Some((app, app.threads.as_ref()?))) else { return };
+    let supervisor = Supervisor { node: &node, app, threads };
+    join(supervisor.watch_commands(), supervisor.watch_queries()).await;
+}
+
+struct Supervisor<'a> {
+    node: &'a Arc<NodeCore>,
+    app: &'a App,
+    threads: &'a Threads,
+}
+
+/// The executor's thread. Dropping it abandons the thread, and releases the callers of its batch.
+struct Running<'a> {
+    sandbox: Option<Sandbox>,
+    desk: Arc<Mutex<Desk>>,
+    threads: &'a Threads,
+}
+
+impl Supervisor<'_> {
+    async fn watch_queries(&self) {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            if let Some(problem) = self.threads.queries.enforce(self.node.config.request_timeout()) {
+                self.node.note_app_problem(self.app, problem);
+            }
+        }
+    }
+
+    async fn watch_commands(&self) {
+        let (mut leadership, mut hand_over_at) = (self.node.view.leadership(), Instant::now());
+        loop {
+            let term = leadership.borrow_and_update().term;
+            // The read makes a new leader apply all earlier entries first.
+            if self.node.leads() && self.app.is_on_leader() && self.node.confirm_read(false).await.is_ok() {
+                let Err(why) = self.lead(term).await else { continue };
+                let error = ClientError::unavailable(format!(
+                    "the leader, node {}, cannot run commands: {why}",
+                    self.node.id()
+                ));
+                self.threads.jobs.drain().for_each(|responder| _ = responder.send(Err(error.clone())));
+                if Instant::now() >= hand_over_at {
+                    self.hand_over().await;
+                    hand_over_at = Instant::now() + HAND_OVER_INTERVAL;
+                }
+            } else {
+                drop(self.threads.jobs.drain());
+            }
+            let _ = timeout(CHECK_INTERVAL, leadership.changed()).await;
+        }
+    }
+
+    /// Executes commands until the term ends. Fails if this node cannot.
+    async fn lead(&self, term: u64) -> Result<(), String> {
+        let (proposed, mut entries) = unbounded_channel::<Proposed>();
+        let respond = pin!(async {
+            while let Some(entry) = entries.recv().await {
+                entry.finish(self.node).await;
+            }
+        });
+        match select(respond, pin!(self.keep_executing(term, proposed))).await {
+            Either::Left(((), executing)) => executing.await,
+            Either::Right((result, respond)) => {
+                let _ = timeout(DRAIN_MAX, respond).await;
+                result
+            }
+        }
+    }
+
+    async fn keep_executing(&self, term: u64, proposed: UnboundedSender<Proposed>) -> Result<(), String> {
+        let (Self { node, app, threads }, mut leadership) = (self, self.node.view.leadership());
+        let limit = Duration::from_millis(node.config.limits.app_command_timeout_ms);
+        // The executor cannot wait for a report.
+        members::confirm(node).await;
+        let mut alive = Vec::new();
+        if app.summary().is_some_and(|summary| summary.suspects_crash) {
+            let reports = join_all(node.view.status().peers.iter().map(|peer| members::fetch(node, peer.node))).await;
+            alive.extend(reports.into_iter().filter_map(|report| Some(report?.app.as_ref()?.process)));
+        }
+        let has_no_predecessor = app.installed_in_term.load(Ordering::Relaxed) == term;
+        let wary_until = Instant::now() + if has_no_predecessor { Duration::ZERO } else { WARY_FOR };
+        loop {
+            threads.check_executes()?;
+            let mut running = Running { sandbox: None, desk: Arc::default(), threads };
+            let worker = Worker {
+                node: Arc::downgrade(node),
+                runtime: threads.runtime.clone(),
+                jobs: Arc::clone(&threads.jobs),
+                desk: Arc::clone(&running.desk),
+                window_bytes: node.app_window_bytes(),
+                proposed: proposed.clone(),
+                term,
+                wary_until,
+                processes: (app.process(), alive.clone()),
+            };
+            let sandbox =
+                running.sandbox.insert(Sandbox::spawn(format!("app-{}", node.id()), |thread| worker.serve(&thread))?);
+            while !sandbox.has_exited() {
+                let _ = timeout(CHECK_INTERVAL, leadership.changed()).await;
+                if leadership.borrow().term != term || !node.leads() || !app.is_on_leader() {
+                    return Ok(());
+                }
+                threads.jobs.prune();
+                let mut desk = lock(&running.desk);
+                if let Some((mut work, responder)) = sandbox.overran(limit).and_then(|ticket| desk.take_job(ticket)) {
+                    let (task, ms) = (work.task.describe(), limit.as_millis());
+                    let why = format!(
+                        "{task} did not return within {ms} ms (limits.app_command_timeout_ms), and had no effect"
+                    );
+                    node.note_app_problem(app, why.clone());
+                    work.abandoned = Some(AppError::Misuse { why });
+                    threads.jobs.push((work, responder));
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Transfers the leadership, but only to a healthy voter that says that it can run commands.
+    async fn hand_over(&self) {
+        let (node, status) = (self.node, self.node.view.status());
+        let reports =
+            join_all(members::successors(node, &status).iter().map(|peer| members::fetch(node, peer.node))).await;
+        let able =
+            reports.into_iter().flatten().find(|report| report.app.as_ref().is_some_and(|app| !app.cannot_execute));
+        if let Some(to) = able.map(|report| report.status.node) {
+            let is_done = node.transfer(to, node.deadline()).await.is_ok();
+            tracing::warn!(
+                node = node.id(),
+                to,
+                is_done,
+                "transferring leadership, because this node cannot run commands"
+            );
+        }
+    }
+}
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        self.sandbox.take().into_iter().for_each(|sandbox| lock(&self.threads.abandoned).push(sandbox));
+        lock(&self.desk).clear();
+        self.threads.jobs.wake();
+    }
+}

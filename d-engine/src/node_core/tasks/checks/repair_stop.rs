@@ -1,0 +1,159 @@
+//! Stops a node that is damaged but still serves correctly, once its repair is possible and the cluster can spare it.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use d_engine_api::{CheckVerdict, NodeReport};
+use d_engine_core::Member;
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::is_majority;
+use crate::damage::{Damage, Marker, REREAD_INTERVAL, space_advice};
+use crate::data_dir::quarantine::{check_limit, has_room};
+use crate::node_core::NodeCore;
+use crate::node_core::tasks::checks;
+use crate::snapshots::store::check::newest_bytes;
+use crate::util::threads::spawn_blocking;
+
+/// The longest time until damage that was left unrepaired is read again.
+pub(crate) const RETRY_MAX: Duration = Duration::from_secs(15 * 60);
+
+/// Whether a node can repair its damage without another member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rebuild {
+    Impossible,
+    /// The state is damaged, and the files that would rebuild it have not been read.
+    Unverified,
+    /// Only the state is damaged, and the node can replace its files.
+    Verified,
+}
+
+/// Why a damaged node keeps running.
+enum Obstacle {
+    /// The cluster needs this node for its quorum. A restart at a time of the operator's choice can still rebuild the state.
+    Needed(&'static str),
+    /// The repair would have to wait, or could do harm.
+    Blocked(String),
+}
+
+/// Stops the node for the repair of `damage`, unless that would do harm. Returns what happens next, for the operator.
+pub(crate) async fn stop_for_repair(core: &Arc<NodeCore>, damage: Damage, why: String, rebuild: Rebuild) -> String {
+    let (node, snapshots) = (Arc::clone(core), Arc::clone(&core.snapshots));
+    // A checkpoint shares the damaged files.
+    let has_checkpoint = spawn_blocking(move || snapshots.has_checkpoint()).await.unwrap_or(false);
+    let rebuild = if has_checkpoint { Rebuild::Impossible } else { rebuild };
+    let Some(obstacle) = obstacle(core, damage, &why, rebuild).await else {
+        if let Some(to) = core.successor() {
+            // If this fails, the others elect a leader.
+            let _ = core.transfer(to, Instant::now() + election_timeout(core)).await;
+        }
+        let _ = spawn_blocking(move || node.events.report_damage(damage, why)).await;
+        return "The node stops, and repairs itself when it starts again".to_owned();
+    };
+    let (obstacle, defers) = match obstacle {
+        Obstacle::Needed(obstacle) => (obstacle.to_owned(), rebuild != Rebuild::Impossible),
+        Obstacle::Blocked(obstacle) => (obstacle, false),
+    };
+    let defer = move || defers && node.events.journal().defer_rebuild(&why).is_ok();
+    let is_deferred = spawn_blocking(defer).await.unwrap_or(false) && core.config.repair.automatic;
+    let restart = if is_deferred { ". To rebuild its state now, restart the node" } else { "" };
+    format!("The node keeps running without a repair, because {obstacle}{restart}")
+}
+
+async fn obstacle(core: &Arc<NodeCore>, damage: Damage, why: &str, rebuild: Rebuild) -> Option<Obstacle> {
+    let (node, cause) = (Arc::clone(core), why.to_owned());
+    if let Ok(Some(obstacle)) = spawn_blocking(move || local_obstacle(&node, damage, &cause)).await {
+        return Some(Obstacle::Blocked(obstacle));
+    }
+    let membership = core.view.status().membership;
+    if membership.voters().chain(membership.old_voters()).all(|voter| voter == core.id()) {
+        // Waiting gains nothing, because no other voter will ever take over.
+        let needed = (rebuild != Rebuild::Verified).then_some(Obstacle::Needed("it is the only voter"));
+        return dispute(core).or(needed);
+    }
+    // The damage is published first. Of two nodes that want to stop, one then sees the other's damage or its failure.
+    if core.view.maintenance().scrub.is_none_or(|scrub| scrub.damage.is_none()) {
+        core.view.note_damage(Some(why.to_owned()));
+    }
+    let commit = core.view.status().commit;
+    sleep(2 * election_timeout(core)).await;
+    let membership = core.view.status().membership;
+    let others = membership.members.iter().filter(|member| member.node != core.id());
+    let healthy = join_all(others.map(|member| if_healthy(core, member, commit))).await;
+    let healthy: Vec<_> = healthy.into_iter().flatten().collect();
+    let needed = Obstacle::Needed("the other voters have no healthy majority");
+    dispute(core).or((!is_majority(&membership, &healthy)).then_some(needed))
+}
+
+/// While the replicas differ without a majority, this one may be the only correct one.
+fn dispute(core: &NodeCore) -> Option<Obstacle> {
+    let check = core.view.maintenance().check.filter(|check| check.verdict == CheckVerdict::NoMajority)?;
+    Some(Obstacle::Blocked(format!("no other member is known to have the correct state: {check}")))
+}
+
+/// Returns why the repair would have to wait once the node has stopped. Blocks.
+fn local_obstacle(core: &NodeCore, damage: Damage, why: &str) -> Option<String> {
+    let dir = &core.config.node.data_dir;
+    if check_limit(&core.config, &Marker::found(dir, damage, why)).is_err() {
+        return Some("it has reached repair.max_per_hour".to_owned());
+    }
+    let snapshot_bytes = newest_bytes(&dir.join("snapshots"));
+    (core.view.status().full.is_some() || !has_room(dir, snapshot_bytes))
+        .then(|| format!("the disk has no room for a second copy of the data. {}", space_advice(dir)))
+}
+
+/// Returns the member's id if it has the entries up to `commit` and will keep running. Damaged nodes stop in the order of their ids.
+async fn if_healthy(core: &NodeCore, member: &Member, commit: u64) -> Option<u64> {
+    let NodeReport { status, scrub, .. } = checks::report_from(core, member).await?;
+    let stops_first = member.node < core.id() && scrub.is_some_and(|scrub| scrub.damage.is_some());
+    let works = status.failure.is_none() && status.leader.is_some() && status.last >= commit;
+    (works && !stops_first).then_some(member.node)
+}
+
+fn election_timeout(core: &NodeCore) -> Duration {
+    Duration::from_millis(core.config.raft.election_timeout_max_ms)
+}
+
+/// Has the state checked again after a check could not read it, and stops the node if the damage lasts.
+pub(crate) async fn watch_unreadable_state(node: Weak<NodeCore>) {
+    let Some(view) = node.upgrade().map(|node| Arc::clone(&node.view)) else { return };
+    loop {
+        view.until_state_is_unreadable().await;
+        let (mut pause, mut reported) = (REREAD_INTERVAL, None);
+        while let Some((seen_at, _)) = view.unreadable_state() {
+            sleep(pause).await;
+            pause = RETRY_MAX.min(pause * 2);
+            let Some(node) = node.upgrade().filter(|node| node.check_serves().is_ok()) else { return };
+            // Whatever the verdict, only this replica's measurement matters.
+            let _ = checks::verify(&node).await;
+            if let Some((_, error)) = view.unreadable_state().filter(|(index, _)| *index > seen_at) {
+                let why = format!("a consistency check cannot read the state: {error}");
+                let remedy = stop_for_repair(&node, Damage::State, why.clone(), Rebuild::Unverified).await;
+                reported = Some(format!("{why}. {remedy}"));
+                view.note_damage(reported.clone());
+            }
+        }
+        let Some(events) = node.upgrade().map(|node| Arc::clone(&node.events)) else { return };
+        if reported.is_some() && view.maintenance().scrub.is_some_and(|scrub| scrub.damage == reported) {
+            view.note_damage(None);
+            // A marker that stays is dropped at the next start.
+            let _ = spawn_blocking(move || events.journal().cancel_rebuild()).await;
+        }
+    }
+}
+
+/// Writes the marker of a node that has stopped while its disk was full, as soon as there is room.
+pub(crate) async fn retry_marker(node: Weak<NodeCore>) {
+    let Some((view, events)) = node.upgrade().map(|node| (Arc::clone(&node.view), Arc::clone(&node.events))) else {
+        return;
+    };
+    view.failed().await;
+    loop {
+        let events = Arc::clone(&events);
+        if !matches!(spawn_blocking(move || events.journal().retry_mark()).await, Ok(Err(_))) {
+            return;
+        }
+        sleep(REREAD_INTERVAL).await;
+    }
+}

@@ -1,0 +1,39 @@
+//! Follows the members' addresses, promotions and priorities.
+
+pub(crate) mod addresses;
+pub(super) mod priority;
+mod problems;
+pub(crate) mod promotion;
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use d_engine_api::FailureKind;
+
+use crate::node_core::NodeCore;
+use crate::node_core::tasks::running;
+use problems::Problems;
+
+/// Logs new problems, follows the members' addresses and promotions, and notices when this node is a duplicate.
+pub(super) async fn watch(node: Weak<NodeCore>, every: Duration) {
+    let mut problems = Problems::default();
+    loop {
+        tokio::time::sleep(every).await;
+        let Some(node) = running(&node) else { return };
+        if let Some(why) = node.transport.refused_as_duplicate().filter(|_| !node.view.has_failed()) {
+            tracing::error!(%why, "this node has failed and is no longer participating in the cluster");
+            node.events.report_failure(FailureKind::Duplicate, why);
+        }
+        if node.view.has_failed() {
+            // Otherwise this process would keep the identity, and a healthy one on its data would be stopped as a duplicate.
+            node.transport.withdraw(Some(&format!("node {} has failed", node.id())));
+        }
+        problems.changes(&node.status()).into_iter().for_each(|text| node.view.events.note(text));
+        let status = node.view.status();
+        if status.failure.is_some() {
+            node.end_watches();
+        }
+        addresses::follow_addresses(&node, &status).await;
+        promotion::resume_promotions(&node).await;
+    }
+}

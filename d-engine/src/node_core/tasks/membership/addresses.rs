@@ -1,0 +1,175 @@
+//! Tracks members whose addresses change, and updates the cluster.
+//!
+//! A member moves to the address that it is configured to advertise. A mere listen address may not be reachable by
+//! others, so it is accepted only when another member reaches the node there and its address in the membership does
+//! not respond.
+//!
+//! Either way, the process must have every entry that the member has acknowledged to this leader. An older copy of the data
+//! directory would otherwise take the address while the member is down, and automatic repair would then replace the member with it.
+//! A leader that was elected later has no such evidence, and cannot distinguish the copy from a member that has moved.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use d_engine_api::Operation;
+use d_engine_api::admission::Forward;
+use d_engine_core::Member;
+use d_engine_raft::{NodeId, Status};
+
+use crate::node_core::NodeCore;
+use crate::util::sync::lock;
+
+/// Looks in a row that must find a member at another address before it has moved.
+const LOOKS_MIN: u32 = 2;
+
+/// What is known about members' addresses beyond the membership.
+#[derive(Debug, Default)]
+pub(crate) struct Addresses {
+    /// Addresses that peers have set for others to use, with their data directories.
+    said: BTreeMap<NodeId, (u128, String)>,
+    /// How many looks in a row have found a member at this address alone.
+    found: BTreeMap<NodeId, (String, u32)>,
+}
+
+impl Addresses {
+    /// Takes note of where a peer wants to be reached; `None`: it has set nothing, or nothing any more.
+    #[cfg(feature = "server")]
+    pub(crate) fn note(&mut self, node: NodeId, incarnation: u128, advertised: Option<String>) {
+        match advertised {
+            Some(address) => self.said.insert(node, (incarnation, address)),
+            None => self.said.remove(&node),
+        };
+    }
+
+    /// Whether the membership has a member where its operator wants it to be reached, whether or not this node gets through.
+    fn is_as_said(&self, member: &Member) -> bool {
+        self.said.get(&member.node).is_some_and(|said| *said == (member.incarnation, member.address.clone()))
+    }
+
+    /// Counts a look that has found a member at `address` alone; true: it has moved.
+    fn is_settled(&mut self, node: NodeId, address: &str) -> bool {
+        let (found, looks) = self.found.entry(node).or_default();
+        if found != address {
+            (*found, *looks) = (address.to_owned(), 0);
+        }
+        *looks += 1;
+        *looks >= LOOKS_MIN
+    }
+}
+
+/// Changes the membership's addresses of members that are elsewhere.
+pub(crate) async fn follow_addresses(core: &Arc<NodeCore>, status: &Status) {
+    let leads = status.leader == Some(status.node);
+    if leads {
+        let said = lock(&core.addresses).said.clone();
+        let own =
+            core.config.node.advertise.clone().map(|address| (status.node, (status.identity.incarnation, address)));
+        for (node, (incarnation, address)) in said.into_iter().chain(own) {
+            let member = status.membership.member(node).filter(|member| member.incarnation == incarnation);
+            if let Some(member) = member.filter(|member| member.address != address)
+                && (node == status.node || has_the_members_log(core, member, &address, status).await)
+            {
+                move_member(core, node, address, leads).await;
+            }
+        }
+    }
+    // The leader looks for every member, and every member for the leader.
+    let others = status.membership.members.iter().filter(|member| member.node != status.node);
+    for member in others.filter(|member| leads || status.leader == Some(member.node)) {
+        let is_as_said = lock(&core.addresses).is_as_said(member);
+        let found =
+            core.transport.reached_at(member.node).filter(|found| !is_as_said && is_elsewhere(&member.address, found));
+        let found = match found {
+            Some(found) if !answers_at_its_address(core, member).await => found,
+            _ => {
+                lock(&core.addresses).found.remove(&member.node);
+                continue;
+            }
+        };
+        if lock(&core.addresses).is_settled(member.node, &found)
+            && has_the_members_log(core, member, &found, status).await
+        {
+            move_member(core, member.node, found, leads).await;
+        }
+    }
+}
+
+async fn answers_at_its_address(core: &NodeCore, member: &Member) -> bool {
+    let answer = core.transport.ask_status(member.node, &member.address).await;
+    answer.is_ok_and(|theirs| (theirs.node, theirs.incarnation) == (member.node, member.incarnation))
+}
+
+/// Asks the process that is connected as `member`, or else the one at `address`. `status` must predate the call.
+async fn has_the_members_log(core: &NodeCore, member: &Member, address: &str, status: &Status) -> bool {
+    let acknowledged = status.peers.iter().find(|peer| peer.node == member.node).map_or(0, |peer| peer.matched);
+    let reached = core.transport.reached_at(member.node);
+    let response = core.transport.ask_status(member.node, reached.as_deref().unwrap_or(address)).await;
+    response.is_ok_and(|theirs| {
+        theirs.incarnation == member.incarnation && !theirs.has_failed() && theirs.last >= acknowledged
+    })
+}
+
+async fn move_member(core: &Arc<NodeCore>, node: NodeId, address: String, leads: bool) {
+    tracing::info!(node, address, "a member's address has changed");
+    if let Err(error) = core.operate(Operation::Move { node, address }, Forward::unless(leads)).await {
+        tracing::debug!(node, %error, "failed to update the member's address; will retry");
+    }
+}
+
+/// Whether the address in the membership cannot mean the one at which a member is found. A name with the same port may be that of
+/// the same machine, and loopback is another machine for every other node.
+fn is_elsewhere(known: &str, found: &str) -> bool {
+    let port = |address: &str| address.rsplit_once(':').map(|(_, port)| port.to_owned());
+    match (known.parse::<SocketAddr>(), found.parse::<SocketAddr>()) {
+        (Ok(known), Ok(found)) => known != found && (known.ip().is_loopback() || !found.ip().is_loopback()),
+        (Err(_), Ok(found)) => !found.ip().is_loopback() && port(known) != Some(found.port().to_string()),
+        _ => known != found,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_has_moved_when_its_old_address_cannot_mean_the_new_one() {
+        for (known, found) in [
+            ("10.0.0.1:9081", "10.0.0.2:9081"),
+            ("10.0.0.1:9081", "10.0.0.1:9082"),
+            ("127.0.0.1:9081", "127.0.0.1:9082"),
+            ("10.0.0.1:9081", "node1:9081"),
+            ("node1:9081", "10.0.0.1:9082"),
+        ] {
+            assert!(is_elsewhere(known, found), "{known} {found}");
+        }
+        for (known, found) in [
+            ("10.0.0.1:9081", "10.0.0.1:9081"),
+            ("10.0.0.1:9081", "127.0.0.1:9081"),
+            ("node1:9081", "10.0.0.1:9081"),
+            ("node1:9081", "127.0.0.1:9082"),
+        ] {
+            assert!(!is_elsewhere(known, found), "{known} {found}");
+        }
+    }
+
+    #[cfg(feature = "server")]
+    #[test]
+    fn an_advertised_address_holds_until_the_node_comes_back_without_one() {
+        let mut addresses = Addresses::default();
+        let member = Member::new(2, 20, "a:1", d_engine_core::MemberKind::Voter);
+        assert!(!addresses.is_as_said(&member));
+        addresses.note(2, 20, Some("a:1".to_owned()));
+        assert!(addresses.is_as_said(&member));
+        addresses.note(2, 20, None);
+        assert!(addresses.said.is_empty() && !addresses.is_as_said(&member));
+    }
+
+    #[test]
+    fn one_look_moves_no_member() {
+        let mut addresses = Addresses::default();
+        assert!(!addresses.is_settled(1, "a:1"));
+        assert!(!addresses.is_settled(1, "b:1"), "it is on the move");
+        assert!(addresses.is_settled(1, "b:1"));
+    }
+}

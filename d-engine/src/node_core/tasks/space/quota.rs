@@ -1,0 +1,46 @@
+//! Keeps a node's view of its quota up to date.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use d_engine_api::{Quota, Reason};
+use tokio::time::{Instant, sleep};
+
+use crate::node_core::NodeCore;
+use crate::node_core::tasks::running;
+
+/// The interval at which a node checks its own memory.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// The minimum interval between two log messages. A cluster at its quota can change state many times per second.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Follows the memory of this process. The leader also logs when the quota needs attention, is exceeded, or has room again.
+pub(crate) async fn watch_own(node: Weak<NodeCore>) {
+    let (mut logged, mut quiet_until) = ((false, false), Instant::now());
+    loop {
+        let Some(node) = running(&node) else { return };
+        node.update_quota().await;
+        if let Some(quota) = node.quota().filter(|_| node.view.leader() == Some(node.id())) {
+            let state = (quota.needs_attention(), quota.is_exceeded());
+            if state != logged && Instant::now() >= quiet_until {
+                (logged, quiet_until) = (state, Instant::now() + LOG_INTERVAL);
+                log_quota(&node, quota);
+            }
+        }
+        drop(node);
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+fn log_quota(node: &NodeCore, quota: Quota) {
+    let text = match () {
+        () if quota.is_exceeded() => Reason::from(quota).to_string(),
+        () if quota.needs_attention() => format!("{quota}; writes that add data are accepted up to 100%"),
+        () => format!("{quota}; writes are accepted"),
+    };
+    match quota.needs_attention() {
+        true => tracing::warn!(node = node.id(), "{text}"),
+        false => tracing::info!(node = node.id(), "{text}"),
+    }
+    node.view.events.note(text);
+}

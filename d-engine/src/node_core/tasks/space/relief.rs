@@ -1,0 +1,123 @@
+//! Frees disk space while there is little: takes snapshots early, so that the log can be purged, and removes the spare snapshot.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use d_engine_core::directory::OpenDirectory;
+use tokio::time::{Instant, sleep};
+
+use crate::apply::read_pool::job;
+use crate::data_dir::reserve;
+use crate::host::room::{Level, Room};
+use crate::node_core::NodeCore;
+use crate::node_core::tasks::running;
+use crate::util::fs::size_on_disk;
+use crate::util::threads::spawn_blocking;
+use crate::view::log_sizes::LogSizes;
+
+const INTERVAL: Duration = Duration::from_millis(250);
+/// After a failed attempt, the task rests for this multiple of its duration.
+const REST_FACTOR: u32 = 4;
+/// A log that occupies less than this does not justify a snapshot at the start of a shortage.
+const SHORT_LOG_BYTES_MIN: u64 = 4 << 20;
+/// With `snapshot.kept` above its default, the operator wants the old snapshots.
+const KEPT_MAX: usize = 2;
+
+pub(crate) async fn run(node: Weak<NodeCore>, dir: OpenDirectory, sizes: Arc<LogSizes>) {
+    let mut previous = Attempt::default();
+    let mut has_tried_in_shortage = false;
+    loop {
+        sleep(INTERVAL).await;
+        let Some(node) = running(&node) else { return };
+        let room = node.view.space.room();
+        has_tried_in_shortage &= room.level == Level::Short;
+        if room.level == Level::Ample {
+            previous = Attempt::default();
+            continue;
+        }
+        let counts = node.call_machine(|machine| machine.key_value_counts()).ok().flatten();
+        let now = Attempt {
+            applied: node.applied(),
+            keys: counts.as_ref().map_or(0, |counts| counts.keys),
+            history_bytes: counts.as_ref().map_or(0, |counts| counts.history_bytes),
+            spare: room.spare,
+        };
+        let (covered, snapshot_bytes) = node.snapshots.newest().map_or((0, 0), |it| (it.at().index, it.metadata.size));
+        let has_shrunk = room.level == Level::Short && now.has_shrunk_since(&previous);
+        // A snapshot that did not fit may fit once another program has freed space.
+        let since = if now.spare > previous.spare.saturating_mul(2) { covered } else { covered.max(previous.applied) };
+        let is_long = room.level == Level::Short
+            && !has_tried_in_shortage
+            && now.applied > covered
+            && allocated_log_bytes(&dir).await >= SHORT_LOG_BYTES_MIN.max(snapshot_bytes / 8);
+        let is_due = has_shrunk || is_long || is_log_worth_purging(sizes.bytes_after(since), snapshot_bytes, room);
+        if room.level == Level::Short && node.config.snapshot.kept <= KEPT_MAX && node.snapshots.kept().len() > 1 {
+            remove_spare_snapshot(&node).await;
+        }
+        if !is_due {
+            previous.keys = previous.keys.max(now.keys);
+            previous.history_bytes = previous.history_bytes.max(now.history_bytes);
+            continue;
+        }
+        previous = now;
+        let begun = Instant::now();
+        if room.level == Level::Short {
+            has_tried_in_shortage = true;
+            let dir = dir.clone();
+            // An error means that the runtime is shutting down.
+            let _ = spawn_blocking(move || reserve::release(&dir)).await;
+        }
+        if has_shrunk {
+            release_deleted_data(&node).await;
+        }
+        // The apply thread logs a failure.
+        if node.snapshot().await.is_err() {
+            drop(node);
+            sleep(begun.elapsed() * REST_FACTOR).await;
+        }
+    }
+}
+
+/// The state at the latest attempt to take a snapshot, with the largest sizes since.
+#[derive(Default)]
+struct Attempt {
+    applied: u64,
+    keys: u64,
+    history_bytes: u64,
+    spare: u64,
+}
+
+impl Attempt {
+    fn has_shrunk_since(&self, earlier: &Self) -> bool {
+        self.keys < earlier.keys || self.history_bytes < earlier.history_bytes
+    }
+}
+
+/// The disk space of the whole log. It includes the unused part of the active segment, which only a purge returns.
+async fn allocated_log_bytes(dir: &OpenDirectory) -> u64 {
+    let path = dir.path().join("log");
+    spawn_blocking(move || size_on_disk(&path)).await.unwrap_or(0)
+}
+
+/// Whether purging `log_bytes` justifies writing a snapshot.
+fn is_log_worth_purging(log_bytes: u64, snapshot_bytes: u64, room: Room) -> bool {
+    let min = if room.level == Level::Short { snapshot_bytes / 8 } else { snapshot_bytes / 2 };
+    log_bytes >= min.max(room.headroom / 4)
+}
+
+async fn remove_spare_snapshot(node: &NodeCore) {
+    let store = Arc::clone(&node.snapshots);
+    if let Ok(Err(error)) = spawn_blocking(move || store.remove_spares()).await {
+        tracing::warn!(node = node.id(), %error, "cannot verify the newest snapshot, so the older one is kept");
+    }
+}
+
+/// Lets the state machine rewrite its own files without the deleted data.
+async fn release_deleted_data(node: &NodeCore) {
+    let (release, released) = job(|machine| machine.release_space());
+    if node.reads.submit([release]).is_ok()
+        && let Ok(Ok(Err(error))) = released.await
+    {
+        tracing::warn!(node = node.id(), %error, "failed to free the space of deleted data");
+    }
+}

@@ -1,0 +1,142 @@
+//! The decisions of a node that has a cluster: stay, or stop serving.
+
+use std::time::Duration;
+
+use d_engine_api::{MemberStatus, NodeStatus};
+
+use super::{Action, Decision, Me, Memory};
+use crate::data_dir::cluster_id::{is_founded_after, restored_incarnation};
+use crate::data_dir::identity_file::Expected;
+use crate::standing::Standing;
+use crate::standing::survey::{Other, Survey, is_own_address};
+
+pub(super) fn stay<'a>(
+    me: &Me<'_>,
+    seen: &'a Survey,
+    is_formed: bool,
+    memory: &mut Memory,
+    now: Duration,
+) -> Decision<'a> {
+    let (own, id) = (&me.status, me.status.node);
+    let mut warnings = Vec::from_iter(seen.foreign_seeds(me.config, own.cluster).map(|(of, why)| ((of, false), why)));
+    // A call alone proves nothing, because a forgotten machine or a mistyped address causes the same. The node stops only on the word
+    // of the older cluster's leader, since only a quorum can elect one.
+    for older in seen.callers.iter().filter(|it| me.may_yield_to(it.cluster)).filter_map(|it| seen.best_of(it.cluster))
+    {
+        let theirs = older.status();
+        if theirs.is_leader() && shares_members(me, theirs, me.config.raft.election_timeout_max_ms) {
+            return (second_cluster(me, older), None);
+        } else if shares_members(me, theirs, 0) {
+            let why = format!(
+                "node {} at {} lists node {id} as a member of the older cluster {:032x}. If that cluster elects a leader, \
+                 node {id} stops serving; to prevent that, set cluster.id to {:032x}",
+                theirs.node, older.address, theirs.cluster, own.cluster
+            );
+            warnings.push(((theirs.cluster, true), why));
+        }
+    }
+    let may_be_removed = is_formed && own.leader.is_none();
+    let unchanged = match &memory.standing {
+        Standing::Removed(_) if !may_be_removed => Standing::Member,
+        out @ (Standing::Removed(_) | Standing::Superseded(_)) => out.clone(),
+        _ => Standing::Member,
+    };
+    if let Some((subject, why)) = warnings.into_iter().find(|(subject, _)| !memory.reported.contains(subject)) {
+        memory.reported.push(subject);
+        return (unchanged, Some(Action::Warn(why)));
+    }
+    let Some(leader) = seen.leader_of(own.cluster) else { return (unchanged, None) };
+    let confirmed = seen.confirmed.as_ref().filter(|status| status.cluster == own.cluster);
+    let theirs = confirmed.unwrap_or(leader.status());
+    match me.namesake_in(theirs) {
+        Some(successor) if successor.incarnation != 0 && !me.owns(successor) => {
+            if memory.note_listing(theirs, successor, now) && confirmed.is_some() {
+                return superseded(me, seen, leader, successor, memory.silent_for(now));
+            }
+        }
+        // A deposed leader may not know of this node's addition.
+        None if may_be_removed && theirs.term < own.term && confirmed.is_none() => {}
+        None if may_be_removed => {
+            let why = format!(
+                "node {id} was removed from its cluster (reported by the leader, node {}); stop this node, or add it back to \
+                 the cluster",
+                theirs.node
+            );
+            return (Standing::Removed(why), None);
+        }
+        _ => {
+            memory.listing = None;
+            return (Standing::Member, None);
+        }
+    }
+    (unchanged, seen.confirmed.is_none().then_some(Action::ConfirmLeader(leader)))
+}
+
+impl Me<'_> {
+    /// Whether emptied members of `cluster` may have founded this node's cluster by accident.
+    pub(in crate::standing) fn may_yield_to(&self, cluster: u128) -> bool {
+        is_founded_after(self.status.cluster, cluster) && !self.expected.is_some_and(Expected::is_declared)
+    }
+}
+
+/// The cluster has replaced this node's data directory, for example while its volume was not mounted.
+fn superseded<'a>(
+    me: &Me<'_>,
+    seen: &Survey,
+    leader: &Other,
+    successor: &MemberStatus,
+    silent_for: Duration,
+) -> Decision<'a> {
+    let (id, old, new) = (me.status.node, me.status.incarnation, successor.incarnation);
+    let cause =
+        format!("node {id} is superseded: the cluster has replaced its data directory {old:032x} with {new:032x}");
+    // If the successor's address leads to this node, the successor cannot be running there.
+    let is_here = |it: &Other| it.address == successor.address && it.status().incarnation == old;
+    let is_here =
+        is_own_address(me.config, &successor.address) && (seen.is_in_process || seen.responses.iter().any(is_here));
+    if me.config.repair.automatic && is_here {
+        let why = format!(
+            "{cause}. It will set its files aside and rejoin once its successor has been silent for long enough"
+        );
+        return (Standing::Superseded(why), (silent_for >= me.silence_needed()).then_some(Action::SetAside(cause)));
+    }
+    let why = format!(
+        "{cause}. If node {id} is running elsewhere, stop this process. Otherwise, run `d-engine member replace {id} {id} {} \
+         --endpoints {}`",
+        me.config.advertised(),
+        leader.address
+    );
+    (Standing::Superseded(why), None)
+}
+
+/// Whether `theirs` lists this node and at least half of our voters as voters at the same addresses, and has not heard from this node
+/// for `silent_ms_min`. The others may have returned to it. A smaller overlap means that an address was reused.
+fn shares_members(me: &Me<'_>, theirs: &NodeStatus, silent_ms_min: u64) -> bool {
+    let own = &me.status;
+    let is_shared = |ours: &&MemberStatus| {
+        theirs.members.iter().any(|it| {
+            it.address == ours.address
+                && (it.node == ours.node || me.config.given_id().is_none())
+                && !it.is_learner()
+                && (ours.node != own.node || it.silent_for_ms.is_none_or(|ms| ms >= silent_ms_min))
+                // A restore lists any address without asking the node there, and may be more recent than our cluster.
+                && it.incarnation != restored_incarnation(theirs.cluster, it.node)
+        })
+    };
+    let voters = || own.members.iter().filter(|member| !member.is_learner());
+    me.namesake_in(own).as_ref().is_some_and(is_shared) && 2 * voters().filter(is_shared).count() >= voters().count()
+}
+
+fn second_cluster(me: &Me<'_>, leader: &Other) -> Standing {
+    let (ours, older, dir) = (me.status.cluster, leader.status().cluster, me.config.node.data_dir.display());
+    let (entry, leader) = (me.entry_in(leader.status()), &leader.address);
+    let (id, address) = entry.map_or((me.status.node, me.config.advertised()), |it| (it.node, it.address.clone()));
+    let replace = format!(", then run `d-engine member replace {id} {id} {address} --endpoints {leader}`");
+    let replace = if me.config.repair.automatic { "" } else { &replace };
+    Standing::SecondCluster(format!(
+        "cluster {ours:032x} was bootstrapped from an empty data directory, but node {id} is a member of the older cluster \
+         {older:032x}, whose leader is at {leader}. To return to that cluster, restart the node with `--set \
+         cluster.id={older:032x}` and with its original volume, or with an empty data directory{replace}. The writes \
+         since the bootstrap are only in {dir}; to keep this cluster instead, restart with `--set cluster.id={ours:032x}`"
+    ))
+}

@@ -1,0 +1,102 @@
+//! Acts on the decision before an empty node starts: sets its ID, and either the initial members or a cluster to join.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use d_engine_api::NodeStatus;
+use d_engine_core::{HardState, Identity};
+use d_engine_raft::NodeId;
+
+use super::decide::{Action, Me, Memory, Phase, decide};
+use super::survey::Others;
+use super::{Layout, Standing};
+use crate::config::IdOrigin;
+use crate::damage::unless_panic;
+use crate::data_dir::{quarantine, repair_marker::read_marker};
+use crate::error::{StartupStep, blocking};
+use crate::lifecycle::{recovery::boot, start::Setup};
+use crate::repair::RepairNotice;
+use crate::{NodeConfig, StartupError};
+
+/// Returns the configuration to run with. A member asks no other node.
+pub(crate) async fn resolve(setup: &Setup, notice: &RepairNotice) -> Result<NodeConfig, StartupError> {
+    let Setup { config, storage, layout, expected, .. } = setup;
+    // Only the lowest initial member founds a cluster, and consensus stops it if another one has data.
+    let is_lowest = config.cluster.peers.iter().all(|(node, _)| *node >= config.node.id);
+    let must_check = matches!(layout, Layout::Peers(others) if config.repair.automatic || config.is_networked() && others.is_empty());
+    let (is_durable, is_empty) = (!storage.is_volatile, storage.log.last_index() == 0);
+    let mut marker = if is_durable { read_marker(config)? } else { None };
+    let may_found = is_lowest && is_durable && is_empty && expected.is_none() && marker.is_none();
+    if !(config.has_seeds() || must_check && may_found) {
+        return Ok(config.clone());
+    }
+    let (meta, path, step) = (Arc::clone(&storage.meta), config.node.data_dir.clone(), StartupStep::ReadingHardState);
+    let load = move || unless_panic(&path, || meta.load_hard_state()).map_err(step.failed());
+    let stored = blocking(step.phrase(), load).await?.and_then(|state| state.identity);
+    if !is_empty || stored.is_some_and(|stored| stored.cluster != 0) {
+        // The start refuses a log without an identity, and an identity that contradicts a given ID.
+        let id = stored.map_or(config.presumed_id(), |stored| stored.node);
+        let mut resolved = with_id(config, (id, "its data directory records that id"));
+        // A node that was added, but has no entries yet, is still joining.
+        resolved.cluster.join = config.other_seeds().pop().filter(|_| is_empty);
+        return Ok(resolved);
+    }
+
+    let mut others = Others::new(config, setup.router.clone())?;
+    others.add(marker.iter().flat_map(|marker| marker.peers.clone()));
+    let (mut seen, mut has_listened, mut waiting) = (others.survey(Vec::new(), false).await, false, None);
+    let (mut resolved, join) = loop {
+        let status = NodeStatus { incarnation: stored.map_or(0, |it| it.incarnation), ..NodeStatus::default() };
+        let phase = Phase::Starting { is_durable, has_listened };
+        let me = Me { config, layout, expected: expected.as_ref(), marker: marker.as_ref(), status, phase };
+        match decide(&me, &seen, &mut Memory::default(), Duration::ZERO) {
+            (Standing::IdTaken(why), _) => return Err(StartupError::Conflict { why }),
+            (_, Some(Action::Start { id, join })) => break (with_id(config, id), join),
+            (_, Some(Action::Record(emptied))) => {
+                let (dir, written, step) = (setup.dir.clone(), emptied.clone(), StartupStep::RepairingDirectory);
+                let dir = dir.unwrap_or_else(|| d_engine_core::directory::OpenDirectory::at(&config.node.data_dir));
+                let mark = move |dir: &Path| crate::util::fs::make_dir_all(dir).and_then(|()| written.write(dir));
+                let marked = blocking(step.phrase(), move || dir.within(mark).map_err(step.failed())).await;
+                marked.map_err(|error| quarantine::or_wait_for_space(error, &config.node.data_dir, &emptied))?;
+                marker = Some(emptied);
+            }
+            (standing, _) => {
+                if let (Standing::Waiting(why), None) = (standing, &waiting) {
+                    tracing::warn!("{why}");
+                    waiting = Some(why);
+                }
+                let callers = others.listen(notice, waiting.as_deref()).await?;
+                if !callers.is_empty() || has_listened {
+                    seen = others.survey(callers, false).await;
+                }
+                has_listened = true;
+            }
+        }
+    };
+    let id = resolved.node.id;
+    if config.has_seeds() && join.is_none() {
+        let id_of = |seed_id| if layout.addresses().is_empty() { id } else { seed_id };
+        resolved.cluster.peers = config.seed_entries().map(|it| (id_of(it.id()), it.address.to_owned())).collect();
+    }
+    resolved.cluster.join = join;
+    if config.has_seeds() && stored.is_some_and(|stored| stored.node != id) {
+        // The directory has never voted or stored an entry, so it may become a new one under another ID.
+        let state = HardState::new(0, None, Some(Identity::unformed(id, boot()?.incarnation)));
+        let (meta, doing) = (Arc::clone(&storage.meta), "recording the node id");
+        let save = move || meta.save_hard_state(&state).and_then(|()| meta.flush());
+        blocking(doing, move || save().map_err(StartupError::storage(doing))).await?;
+    }
+    Ok(resolved)
+}
+
+/// A given ID takes precedence over `id`.
+fn with_id(config: &NodeConfig, (id, reason): (NodeId, &'static str)) -> NodeConfig {
+    let mut config = config.clone();
+    if let Some(given) = config.given_id() {
+        return config.id(given);
+    }
+    tracing::info!(node = id, reason, "this node has chosen its id");
+    (config.node.id, config.unlisted.id_origin) = (id, IdOrigin::Chosen(id, reason));
+    config
+}
