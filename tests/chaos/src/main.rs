@@ -119,7 +119,7 @@ struct Arguments {
         "operations", "minutes", "nodes", "keep_members",
     ])]
     corruptions: Option<u64>,
-    /// How many clusters of --corruptions or --accidents run at once
+    /// How many clusters of --corruptions, --accidents or --life run at once
     #[arg(long, value_name = "COUNT", default_value = "8", requires = "trials")]
     parallel: NonZeroUsize,
     /// Backs up into a directory, restores 20 random points of each round, and at last destroys all nodes and measures the
@@ -158,6 +158,8 @@ struct Arguments {
     released_level: u32,
     #[command(flatten)]
     accidents: accidents::Options,
+    #[command(flatten)]
+    life: accidents::life::Walks,
 }
 
 impl Arguments {
@@ -219,7 +221,7 @@ impl Arguments {
 #[tokio::main]
 async fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    if arguments.accidents.are_selected() {
+    if arguments.accidents.are_selected() || arguments.life.are_selected() {
         return run_accidents(&arguments);
     }
     if let Err(why) = arguments.check() {
@@ -274,14 +276,18 @@ async fn main() -> ExitCode {
 
 fn run_accidents(arguments: &Arguments) -> ExitCode {
     let passed = arguments.program().and_then(|program| {
-        arguments.accidents.run(&accidents::Common {
+        let common = accidents::Common {
             program: &program,
             names_program: arguments.program.is_some(),
             engines: &arguments.engine,
             parallel: arguments.parallel,
             json: arguments.json,
             backup: arguments.backup,
-        })
+        };
+        match arguments.life.are_selected() {
+            true => arguments.life.run(&common, arguments.seed),
+            false => arguments.accidents.run(&common),
+        }
     });
     match passed.inspect_err(|error| eprintln!("error: {error}")) {
         Ok(true) => ExitCode::SUCCESS,

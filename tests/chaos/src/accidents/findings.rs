@@ -1,4 +1,4 @@
-//! The four rules, and the violations of them that one trial has found.
+//! The rules, and the violations of them that one trial has found.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,6 +17,12 @@ pub(super) enum Rule {
     Return,
     /// With automatic repair on, the outcome is never worse than with it off.
     Repair,
+    /// The members, and their kinds, are those that the operator asked for.
+    Apart,
+    /// A removed node that can reach a member refuses reads.
+    Out,
+    /// The command that a waiting node prints ends its wait.
+    Advice,
     /// Not a rule: the trial could not be carried out.
     Untested,
 }

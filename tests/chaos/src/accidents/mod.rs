@@ -9,6 +9,7 @@ mod checks;
 mod clients;
 mod findings;
 mod ledger;
+pub(crate) mod life;
 mod limits;
 mod machine;
 mod plan;

@@ -124,6 +124,13 @@ int connect(int file, __CONST_SOCKADDR_ARG to, socklen_t len) {
 // `members.test` has the address of machine FIRST_ADDRESS, followed by those of machines 1 to 3.
 int getaddrinfo(const char *name, const char *service, const struct addrinfo *hints, struct addrinfo **found) {
     NEXT(getaddrinfo);
+    /* With --life, each host name is a symbolic link to its IP address. */
+    const char *names = getenv("ACCIDENTS_NAMES");
+    if (names && name && strstr(name, ".test")) {
+        char link[4096], number[32] = {0};
+        snprintf(link, sizeof link, "%s/%s", names, name);
+        return readlink(link, number, sizeof number - 1) < 0 ? EAI_NONAME : next(number, service, hints, found);
+    }
     if (!name || strcmp(name, "members.test") != 0) return next(name, service, hints, found);
     int first = switches[FIRST_ADDRESS], machines[] = {first, 1, 2, 3};
     for (int place = 0; place < 4; place++) {

@@ -36,7 +36,7 @@ impl Tmpfs {
         self.resize(SIZE)
     }
 
-    fn resize(&self, bytes: u64) -> io::Result<()> {
+    pub(super) fn resize(&self, bytes: u64) -> io::Result<()> {
         // A user namespace rejects the owner options that `mount` would otherwise pass again.
         let options = ["--options-mode", "ignore", "-o", &format!("remount,size={bytes}")];
         run(Command::new("mount").args(options).arg(&self.0))
