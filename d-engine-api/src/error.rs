@@ -43,8 +43,8 @@ pub enum ClientError {
         /// A description of the cause.
         why: String,
     },
-    /// The node is shutting down.
-    #[error("the node is shutting down; use another node")]
+    /// The node is shutting down, or its last `Node` handle was dropped.
+    #[error("the node is shutting down or was dropped; use another node")]
     ShuttingDown,
 }
 
@@ -235,6 +235,17 @@ pub enum Reason {
 }
 
 impl ClientError {
+    /// Returns the cause if every node that was tried has failed the TLS handshake. Retrying helps only after a change of the
+    /// certificates or the configuration.
+    pub fn tls_failure(&self) -> Option<crate::FailureKind> {
+        let (Self::Unavailable { why } | Self::Rejected { why: Reason::Unsupported { why } }) = self else {
+            return None;
+        };
+        // Released programs match on these variants, which carry only text.
+        let mut kinds = why.split("; at ").map(crate::FailureKind::of_text);
+        kinds.clone().all(crate::FailureKind::is_about_certificates).then(|| kinds.next())?
+    }
+
     /// Creates a `Rejected` error with [`Reason::Malformed`].
     pub fn malformed(why: impl Into<String>) -> Self {
         Self::Rejected { why: Reason::Malformed { why: why.into() } }

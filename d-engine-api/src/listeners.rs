@@ -30,6 +30,20 @@ pub struct CertificateStatus {
     pub subject: String,
     /// When the certificate expires, in seconds since the Unix epoch.
     pub expires_at: u64,
+    /// When it became valid, or 0 for releases that do not report that.
+    pub valid_from: u64,
+}
+
+impl CertificateStatus {
+    /// Whether less than a quarter of its lifetime, and less than 30 days, is left at `now`. Renewals are usually due at a third.
+    pub fn expires_soon(&self, now: u64) -> bool {
+        self.expires_at < now + (self.expires_at.saturating_sub(self.valid_from) / 4).min(30 * 86_400)
+    }
+
+    /// Whether less than a tenth of its lifetime, and less than 7 days, is left at `now`.
+    pub fn expires_very_soon(&self, now: u64) -> bool {
+        self.expires_at < now + (self.expires_at.saturating_sub(self.valid_from) / 10).min(7 * 86_400)
+    }
 }
 
 /// How a port exposes the data to other machines.

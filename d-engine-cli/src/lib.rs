@@ -170,6 +170,7 @@ fn execute() -> ExitCode {
             return failure.exit.into();
         }
     };
+    common::signals::exit_as_first_process();
     let exit = match runtime.block_on(run(command)).and_then(|()| output::written()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {

@@ -35,6 +35,7 @@ use crate::records_size::RecordsSize;
 use crate::retention::Retention;
 use crate::retry::RetryStore;
 use crate::scan::{Present, Scan};
+use crate::sessions::idle::IdleClock;
 use crate::snapshot;
 use crate::tables::{Jump, Tables};
 use crate::undo::UndoStore;
@@ -118,6 +119,7 @@ impl Applied for RwLock<Live> {
 struct Clock {
     leases: LeaseClock,
     history: HistoryClock,
+    sessions: IdleClock,
     progress_sent_at: Duration,
 }
 
@@ -679,7 +681,10 @@ impl StateMachine for KvStateMachine {
         match (leads, clock.leases.leads()) {
             // Stale tables could give a lease the wrong expiry time, so wait until the next chunk reloads them.
             (true, false) if !live.stale => clock.leases.begin(now, live.tables.leases.iter()),
-            (false, true) => clock.leases.end(),
+            (false, true) => {
+                clock.leases.end();
+                clock.sessions = IdleClock::default();
+            }
             _ => {}
         }
         let (kept, holds) = (live.retention.kept(), &self.paging.holds);
@@ -700,7 +705,12 @@ impl StateMachine for KvStateMachine {
         let keys_of = |id: u64| live.tables.leases.get(id).map_or(0, |lease| lease.keys);
         let mut clock = self.clock();
         let history = clock.history.due(now);
-        clock.leases.due(now, &keys_of).iter().chain(&history).map(KvCommand::encode).collect()
+        let kept = self.handler.as_ref().map_or(crate::app::Retention::DEFAULT, |handler| handler.retention());
+        // Like the history, results get only the room that the quota leaves.
+        let (bytes_max, applied) =
+            (kept.result_bytes.min(self.history_bytes_max.load(Ordering::Relaxed)), self.book.now().last_applied.index);
+        let closed = clock.sessions.due((now, applied), &live.tables.sessions, kept.results, bytes_max);
+        clock.leases.due(now, &keys_of).iter().chain(&history).chain(&closed).map(KvCommand::encode).collect()
     }
 
     fn limit_history(&self, bytes: u64) {

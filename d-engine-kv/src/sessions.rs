@@ -6,6 +6,7 @@
 //! chunk. A separate record would cost one write to store each result and another to delete it.
 
 mod answers;
+pub(crate) mod idle;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,6 +60,8 @@ pub(crate) struct Sessions {
     dirty: BTreeSet<u64>,
     /// Results with a separate record that the store lacks, or (`None`) still has.
     results: BTreeMap<(u64, u64), Option<Bytes>>,
+    /// The size of each separate record in the store.
+    result_bytes: BTreeMap<(u64, u64), u64>,
 }
 
 impl Sessions {
@@ -196,8 +199,9 @@ impl Sessions {
         Ok(())
     }
 
-    /// Takes in that the store holds a result.
-    pub(crate) fn load_result(&mut self, id: u64, sequence: u64) {
+    /// Records a result of `len` bytes that is in the store.
+    pub(crate) fn load_result(&mut self, id: u64, sequence: u64, len: usize) {
+        self.result_bytes.insert((id, sequence), len as u64);
         self.sessions.entry(id).or_default().done.insert(sequence, Kept::Apart);
     }
 
@@ -213,6 +217,10 @@ impl Sessions {
     pub(crate) fn write(&mut self, batch: &mut WriteBatch) {
         self.order_by_use();
         for ((id, sequence), response) in std::mem::take(&mut self.results) {
+            match &response {
+                Some(response) => self.result_bytes.insert((id, sequence), response.len() as u64),
+                None => self.result_bytes.remove(&(id, sequence)),
+            };
             match response {
                 Some(response) => batch.put(result_key(id, sequence), response),
                 None => batch.delete(result_key(id, sequence)),

@@ -168,7 +168,7 @@ impl Tables {
         match Place::of(key) {
             Some(Place::Leased { lease, .. }) => self.leases.load_key(lease),
             Some(Place::Lease(id)) => self.leases.load(id, value)?,
-            Some(Place::Result { session, sequence }) => self.sessions.load_result(session, sequence),
+            Some(Place::Result { session, sequence }) => self.sessions.load_result(session, sequence, value.len()),
             Some(Place::Session(id)) => self.sessions.load(id, value)?,
             Some(Place::Access) => self.access.load(value)?,
             Some(Place::AccessUser(name)) => self.access.load_user(name, value)?,

@@ -65,7 +65,7 @@ use serde::de::DeserializeOwned;
 use crate::NodeBuilder;
 
 pub use context::{Context, View};
-pub use d_engine_kv::app::Progress;
+pub use d_engine_kv::app::{Progress, Retention};
 pub use d_engine_types::command::{AppCaller as Caller, AppError, AppStatus};
 pub use handle::{Events, Handle};
 pub use key::Key;
@@ -97,6 +97,9 @@ pub trait App: Sized + 'static {
     /// behaviour must depend on [`View::version`]. There is no time limit, [`Context::caller`] identifies only timers, and
     /// [`Handle::call_once`] is refused.
     const RUNS_ON_LEADER: bool = true;
+
+    /// The bounds on the idempotency keys, events and results that the engine keeps for this application.
+    const RETENTION: Retention = Retention::DEFAULT;
 
     /// A request to change the state.
     type Command: Data;

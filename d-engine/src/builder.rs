@@ -12,6 +12,7 @@ use crate::backend::{AnyBackend, Storage};
 use crate::config::Engine;
 use crate::data_dir::identity_file::Expected;
 use crate::disk::delay::DiskDelay;
+use crate::lifecycle::guest;
 use crate::lifecycle::start::{Setup, start};
 use crate::node::Node;
 use crate::open::Parts;
@@ -45,6 +46,8 @@ pub struct NodeBuilder {
     clock: Arc<dyn Clock>,
     pub(crate) disk_delay: DiskDelay,
     notice: repair::RepairNotice,
+    /// The process never leaves its working directory, so messages can show the paths as the operator gave them.
+    owns_process: bool,
 }
 
 /// An `Arc` of a state machine, including `Arc<dyn StateMachine>`. This trait is sealed.
@@ -98,15 +101,16 @@ impl NodeBuilder {
             clock: Arc::new(BootClock),
             disk_delay: DiskDelay::default(),
             notice: repair::RepairNotice::default(),
+            owns_process: false,
         }
     }
 
-    /// Lets the start take over the port on which `notice` is being shown.
+    /// For `d-engine serve`. Lets the start take over the port on which `notice` is being shown.
     #[doc(hidden)]
     #[cfg(feature = "server")]
     #[must_use]
     pub fn repair_notice(self, notice: repair::RepairNotice) -> Self {
-        Self { notice, ..self }
+        Self { notice, owns_process: true, ..self }
     }
 
     /// Stores the log and the key-value data in the backend `B`.
@@ -250,8 +254,10 @@ impl NodeBuilder {
     /// Opens the stores that the builder was not given.
     #[cfg(feature = "embedded")]
     pub(crate) async fn open_missing(mut self) -> Result<Self, StartupError> {
+        guest::pin_paths(&mut self.config);
         self.parts.expected = Expected::of(&self.config, self.parts.is_volatile(&self.config))?;
-        self.parts = repair::open(self.parts, &self.config, self.router.as_ref(), &self.notice).await?;
+        let open = repair::open(self.parts, &self.config, self.router.as_ref(), &self.notice);
+        self.parts = guest::after_cancelled_starts(self.config.node.data_dir.clone(), open).await?;
         Ok(self)
     }
 }
@@ -277,8 +283,11 @@ impl Assembled {
 
     /// The future is boxed so that it is compiled in this crate, and not in every crate that awaits it.
     #[inline(never)]
-    fn launch(self) -> BoxFuture<'static, Result<Node, StartupError>> {
-        Box::pin(async move {
+    fn launch(mut self) -> BoxFuture<'static, Result<Node, StartupError>> {
+        if !self.0.owns_process {
+            guest::pin_paths(&mut self.0.config);
+        }
+        Box::pin(guest::after_cancelled_starts(self.0.config.node.data_dir.clone(), async move {
             let NodeBuilder { mut config, mut parts, shutdown, router, clock, disk_delay, notice, .. } = self.0;
             let expected = Expected::of(&config, parts.is_volatile(&config))?;
             parts.expected.clone_from(&expected);
@@ -330,6 +339,6 @@ impl Assembled {
                 }
                 parts = closed;
             }
-        })
+        }))
     }
 }

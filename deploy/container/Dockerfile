@@ -5,7 +5,7 @@ FROM rust:1.95-slim-bookworm AS build
 WORKDIR /d-engine
 COPY . .
 RUN cargo rustc --locked --package=d-engine-cli --bin=d-engine --features=backup --profile=dist -- -C target-feature=+crt-static
-RUN mkdir -p /volumes/data
+RUN mkdir -p /volumes/data && mkdir -m 1777 /volumes/tmp
 
 FROM scratch
 COPY --from=build /d-engine/target/dist/d-engine /usr/bin/d-engine

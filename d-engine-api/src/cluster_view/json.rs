@@ -134,7 +134,7 @@ fn quota(quota: Quota) -> Value {
 }
 
 fn listener(listener: &ListenerStatus) -> Value {
-    let certificate = |CertificateStatus { role, subject, expires_at }: &CertificateStatus| json!({ "role": role, "subject": subject, "expires_at": expires_at });
+    let certificate = |CertificateStatus { role, subject, expires_at, .. }: &CertificateStatus| json!({ "role": role, "subject": subject, "expires_at": expires_at });
     json!({
         "name": listener.name,
         "address": listener.address,

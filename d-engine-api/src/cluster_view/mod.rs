@@ -21,8 +21,6 @@ pub use load::ClusterLoad;
 pub use notes::{ClusterNote, NoteLevel};
 pub use observer::ClusterObserver;
 
-/// A certificate that expires within this time is worth a note.
-const EXPIRES_SOON_S: u64 = 30 * DAY_S;
 const DAY_S: u64 = 24 * 60 * 60;
 
 /// What has been heard from one address.
@@ -271,7 +269,8 @@ impl NodeView {
         let mut notes = Vec::new();
         notes.extend(missing.filter(|_| status.failure.is_none()).map(|why| format!("not participating: {why}")));
         notes.extend(Some(std::mem::take(&mut self.note)).filter(|note| !note.is_empty()));
-        if let Some(expires_at) = report.certificate_expires_at.filter(|expires_at| *expires_at < now + EXPIRES_SOON_S)
+        if let Some(expires_at) =
+            report.certificate_expires_at.filter(|_| report.has_certificate(|it| it.expires_soon(now)))
         {
             let certificate = report.expiring_certificate();
             notes.push(match expires_at.checked_sub(now) {

@@ -104,16 +104,23 @@ impl Drop for KeptLease {
 }
 
 async fn keep_alive(store: KeyValue, id: u64, ttl: Duration, tell: watch::Sender<Known>) {
-    let mut pause = ttl / 3;
+    let (mut pause, mut renewed) = (ttl / 3, Instant::now());
     loop {
         sleep(pause).await;
         let asked = Instant::now();
         pause = match store.lease_keep_alive(id).await {
             Ok(kept) => {
                 tell.send_replace(Known::Until(asked + kept.ttl));
+                renewed = asked;
                 kept.ttl / 3
             }
             Err(error) if passes(&error) => PAUSE,
+            // The lease still exists, and a new token may arrive in time.
+            Err(crate::ClientError::Rejected { why: crate::Reason::Access(_) })
+                if renewed.elapsed() < ttl + ttl / 3 =>
+            {
+                ttl / 12
+            }
             Err(_) => {
                 tell.send_replace(Known::Ended);
                 return;

@@ -14,6 +14,20 @@ const ESCAPES: [&str; 5] = ["$bytes", "$map", "$float", "$ext", "$raw"];
 /// In rmpv's units, of which a level takes two. Deeper values would exceed the nesting that the JSON parser accepts.
 const DEPTH_MAX: usize = 200;
 
+/// Also escapes the control characters that JSON allows, because a terminal would obey them.
+pub(super) fn line(value: &serde_json::Value) -> String {
+    let mut line = String::new();
+    for letter in value.to_string().chars() {
+        match letter {
+            '\u{7f}'..='\u{9f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+                line += &format!("\\u{:04x}", u32::from(letter))
+            }
+            _ => line.push(letter),
+        }
+    }
+    line
+}
+
 pub(super) fn decode(bytes: &[u8]) -> Value {
     let mut rest = bytes;
     let packed = rmpv::decode::read_value_with_max_depth(&mut rest, DEPTH_MAX).ok().filter(|_| rest.is_empty());

@@ -39,7 +39,7 @@ pub(crate) enum App {
     Timers(Listing),
     /// Runs a command and prints its output; exits with 3 if the application returns an error
     Call {
-        /// Idempotency key: for 24 hours, further calls with it return the first result
+        /// Idempotency key: for 24 hours by default, further calls with it return the first result
         #[arg(long, value_name = "KEY")]
         once: Option<String>,
         #[command(flatten)]
@@ -68,7 +68,16 @@ pub(crate) enum App {
     /// Removes a waiting or parked timer
     CancelTimer(Timer),
     /// Fires a parked timer again
-    RetryTimer(Timer),
+    RetryTimer {
+        /// Name of the timer
+        #[arg(required_unless_present = "all")]
+        name: Option<String>,
+        /// Fires all parked timers again
+        #[arg(long, conflicts_with = "name")]
+        all: bool,
+        #[command(flatten)]
+        client: ClientArguments,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -117,14 +126,15 @@ pub(crate) async fn app(command: App) -> Result<(), Failure> {
             let Target { client, name, .. } = Target::of(&request.client).await?;
             let result = client.app_submit(&name, call).await.or_check(STATUS)?.result;
             let refused = |error: Bytes| {
-                Failure::no_match(format!("the application returned an error: {}", json::decode(&error)))
+                Failure::no_match(format!("the application returned an error: {}", json::line(&json::decode(&error))))
                     .next("d-engine app rows TABLE")
             };
-            result.map(|output| print(json::decode(&output))).map_err(refused)
+            result.map(|output| print(json::line(&json::decode(&output)))).map_err(refused)
         }
         App::Query(request) => {
             let (query, Target { client, name, .. }) = (request.encoded()?, Target::of(&request.client).await?);
-            print(json::decode(&client.app_query(&name, query, ReadMode::Linearizable).await.or_check(STATUS)?.answer));
+            let response = client.app_query(&name, query, ReadMode::Linearizable).await.or_check(STATUS)?;
+            print(json::line(&json::decode(&response.answer)));
             Ok(())
         }
         App::Upgrade(client) => {
@@ -148,7 +158,8 @@ pub(crate) async fn app(command: App) -> Result<(), Failure> {
         App::CancelTimer(Timer { name, client }) => {
             Target::of(&client).await?.edit(AppEdit::CancelTimer { name }, "timer", "cancelled", TIMERS).await
         }
-        App::RetryTimer(Timer { name, client }) => {
+        App::RetryTimer { name: None, client, .. } => Target::of(&client).await?.retry_timers().await,
+        App::RetryTimer { name: Some(name), client, .. } => {
             Target::of(&client).await?.edit(AppEdit::RetryTimer { name }, "parked timer", "made due", TIMERS).await
         }
     }
@@ -194,7 +205,7 @@ impl Target {
         let previous =
             previous.ok_or_else(|| Failure::no_match(format!("there is no such {subject}")).next(listing))?;
         let previous = (!previous.is_empty()).then(|| json::decode(&previous));
-        let plain = previous.as_ref().map(ToString::to_string).unwrap_or_default();
+        let plain = previous.as_ref().map(json::line).unwrap_or_default();
         let before = if previous.is_some() { "; its previous value: " } else { "" };
         self.format.print(
             format_args!("the {subject} was {done}{before}{plain}"),

@@ -62,7 +62,12 @@ impl ClientArguments {
     pub(crate) fn connect_with(&self, options: ClientOptions) -> Result<Client, Failure> {
         let client = self.connect_as_stranger(options)?;
         Ok(match self.token()? {
-            Some(token) => client.with_token(token),
+            // A pipe can be read only once.
+            Some(token) => self
+                .token_file
+                .as_ref()
+                .and_then(|file| client.with_token_file(file).ok())
+                .unwrap_or_else(|| client.with_token(token)),
             None => client,
         })
     }

@@ -11,7 +11,7 @@ use super::{Holding, Kind, connect, failed, hold, holder};
 use crate::common::failure::{Failure, OrFail as _};
 use crate::common::input::Spelling;
 use crate::common::output::{Format, print, set_bytes};
-use crate::common::signals::until_ctrl_c;
+use crate::common::signals::until_interrupted;
 use crate::common::streams;
 use crate::common::text::readable;
 
@@ -38,7 +38,7 @@ pub(crate) async fn elect(Elect { name, value, spelling, holding }: Elect) -> Re
     match value {
         Some(value) => hold(Kind::Election, &name, spelling.bytes(value)?, holding).await,
         None => {
-            let observed = until_ctrl_c(observe(&name, &holding));
+            let observed = until_interrupted(observe(&name, &holding));
             match holding.client.timeout {
                 Some(limit) => timeout(limit, observed).await.unwrap_or(Ok(())),
                 None => observed.await,

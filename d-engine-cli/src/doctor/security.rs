@@ -12,12 +12,8 @@ use super::finding::Finding;
 use super::text::duration;
 
 const CERTIFICATES: &str = "certificates";
-const EXPECTED: &str = "certificates and CAs that are valid for at least 30 more days and cover the advertised names";
-const DAY_S: u64 = 24 * 60 * 60;
-/// A certificate that expires within this time is a warning.
-const SOON_S: u64 = 30 * DAY_S;
-/// Within this time it is a problem: not everybody looks every day.
-const VERY_SOON_S: u64 = 7 * DAY_S;
+const EXPECTED: &str =
+    "certificates and CAs that have 30 days or a quarter of their lifetime left, and cover the advertised names";
 
 /// Whether a node was reached, but the connection was refused because of a certificate or mismatched TLS settings.
 pub(super) fn is_about_certificates(why: &str) -> bool {
@@ -63,14 +59,18 @@ pub(super) fn certificates(evidence: &Evidence) -> Vec<Finding> {
         // What the node says names the file, and what to do.
         let mut notices =
             node.told.as_ref().map(|told| told.inspection.certificate_notices.clone()).unwrap_or_default();
-        if notices.is_empty() && left < SOON_S {
+        if notices.is_empty() && node.report.has_certificate(|it| it.expires_soon(now)) {
             notices.push(own);
         }
         // Two ports may use the same file.
         findings.extend(BTreeSet::from_iter(notices).into_iter().map(|notice| {
-            Finding::problem_if(left < VERY_SOON_S, CERTIFICATES, format!("node {}: {notice}", node.node))
-                .of([node.node])
-                .expected(EXPECTED)
+            Finding::problem_if(
+                node.report.has_certificate(|it| it.expires_very_soon(now)),
+                CERTIFICATES,
+                format!("node {}: {notice}", node.node),
+            )
+            .of([node.node])
+            .expected(EXPECTED)
         }));
     }
     let is_refused = |node: &NodeView| node.report.as_ref().is_err_and(|why| is_about_certificates(why));
@@ -93,7 +93,7 @@ pub(super) fn configured_certificates(config: &NodeConfig) -> Vec<Finding> {
         if notices.is_empty() {
             return vec![Finding::ok(CERTIFICATES, format!("the certificates for the {} port are valid", port.name))];
         }
-        let is_urgent = first.expires_at < now() + VERY_SOON_S;
+        let is_urgent = first.expires_very_soon(now());
         notices.iter().map(|notice| Finding::problem_if(is_urgent, CERTIFICATES, notice).expected(EXPECTED)).collect()
     };
     config.listeners().into_iter().flat_map(judge).collect()

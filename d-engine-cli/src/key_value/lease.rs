@@ -11,7 +11,7 @@ use crate::common::client::ClientArguments;
 use crate::common::failure::Failure;
 use crate::common::input::ttl;
 use crate::common::output::{Format, json_keys, print, print_error};
-use crate::common::signals::until_ctrl_c;
+use crate::common::signals::until_interrupted;
 use crate::common::streams;
 use crate::common::text::{counted, readable};
 
@@ -84,7 +84,7 @@ pub(crate) async fn lease(command: Lease) -> Result<(), Failure> {
             );
             Ok(())
         }
-        Lease::KeepAlive { lease, forever } => until_ctrl_c(keep_alive(lease, forever)).await,
+        Lease::KeepAlive { lease, forever } => until_interrupted(keep_alive(lease, forever)).await,
         Lease::Ttl { lease, keys } => time_to_live(lease, keys).await,
         Lease::List(client) => {
             let ids = all_ids(&client.connect()?).await.map_err(failed)?;

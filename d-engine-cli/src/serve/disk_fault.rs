@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use d_engine::Node;
 use d_engine::cluster::FailureKind;
+use d_engine::storage::directory::OpenDirectory;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -18,8 +19,8 @@ const PROBE_BYTES: usize = 1 << 20;
 const EIO: i32 = 5;
 
 /// Completes once the disk of a failed node has been seen to recover, and returns what the data directory is again. Never completes
-/// if the failure has another cause.
-pub(super) async fn until_over(node: &Node) -> &'static str {
+/// if the failure has another cause. `stores` are its subdirectories, as they were while it ran.
+pub(super) async fn until_over(node: &Node, stores: [OpenDirectory; 3]) -> &'static str {
     let dir = node.data_directory();
     match node.report().failure_kind {
         Some(FailureKind::ReadOnly | FailureKind::DiskFull) => {
@@ -33,6 +34,14 @@ pub(super) async fn until_over(node: &Node) -> &'static str {
                 warn(format_args!("node {} will restart when {} is readable again", node.id(), file.display()));
                 until_ok(move || dir.check().and_then(|()| read(&file))).await;
                 return "readable";
+            }
+        }
+        Some(FailureKind::DirectoryReplaced) => {
+            // The node's own verdict may concern a directory that was replaced before `stores` were opened.
+            let check = move || dir.check().and_then(|()| stores.iter().try_for_each(OpenDirectory::check));
+            if matches!(spawn_blocking(check.clone()).await, Ok(Err(_))) {
+                until_ok(check).await;
+                return "in place";
             }
         }
         _ => {}

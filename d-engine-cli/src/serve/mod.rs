@@ -32,7 +32,7 @@ use d_engine::{Error, NodeConfig, Origin, StartError, StartupError};
 
 use crate::common::engine::{available, engine, is_volatile};
 use crate::common::failure::{Failure, OrFail as _};
-use crate::common::signals::interrupted;
+use crate::common::signals::{ignore_hangup, interrupted};
 use crate::program;
 use config::{environment, ineffective_variables, path, setting};
 use log::{info, warn};
@@ -173,6 +173,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     }
     let mut parent_gone = std::pin::pin!(parent_gone(arguments.exit_with_parent));
     let request_timeout = Duration::from_millis(config.limits.request_timeout_ms);
+    ignore_hangup();
     // Polled first, so that the handlers exist during a long start. Without them, a container's first process ignores SIGTERM.
     let mut interrupted = std::pin::pin!(interrupted());
     let (mut repaired, mut pause) = (None, Duration::ZERO);

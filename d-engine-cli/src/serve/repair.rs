@@ -65,6 +65,7 @@ pub(super) fn follow_mount(working_dir: Option<&Path>) {
 /// `pause` carries the back-off from one run to the next.
 pub(super) async fn until_due(node: &Node, pause: &mut Duration) -> Option<OpenDirectory> {
     let started = Instant::now();
+    let stores = ["log", "kv", "snapshots"].map(|name| OpenDirectory::at(node.data_directory().path().join(name)));
     let failure = node.failed().await;
     if node.report().failure_kind == Some(FailureKind::Backend) && !node.needs_repair() {
         // An entry that the store always rejects must not cause a tight loop.
@@ -97,7 +98,7 @@ pub(super) async fn until_due(node: &Node, pause: &mut Duration) -> Option<OpenD
     tokio::select! {
         biased;
         () = repair_is_due => warn(format_args!("node {} restarts to repair itself; {failure}", node.id())),
-        now = disk_fault::until_over(node) => {
+        now = disk_fault::until_over(node, stores) => {
             warn(format_args!("node {} restarts, because its data directory is {now} again", node.id()));
         }
     }

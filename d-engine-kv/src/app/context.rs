@@ -163,7 +163,7 @@ impl<'a> Context<'a> {
     pub(super) fn park(&mut self, name: &str, why: &str, command: &[u8]) {
         let why: String = why.chars().take(300).map(|letter| if letter.is_control() { ' ' } else { letter }).collect();
         let value = [why.as_bytes(), b"\n", command].concat();
-        self.view.writes.insert(self.full_key(&[PARKED, name.as_bytes()]), Some(value.into()));
+        self.view.put_full(self.full_key(&[PARKED, name.as_bytes()]), value.into());
         self.parked_timers += 1;
     }
 
@@ -189,7 +189,7 @@ impl<'a> Context<'a> {
         } else if self.check_len(&value) {
             let size = key.len() + ROW_OVERHEAD_BYTES;
             self.written_bytes += size + value.len();
-            if let Some(Some(replaced)) = self.view.writes.insert(key, Some(value)) {
+            if let Some(replaced) = self.view.put_full(key, value) {
                 self.written_bytes -= size + replaced.len();
             }
         }

@@ -10,12 +10,13 @@ mod context;
 mod edits;
 mod effects;
 mod executor;
+mod merge;
 mod patched;
 mod queries;
+mod retention;
 mod runtime;
+mod supervision;
 mod view;
-
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 use d_engine_core::command::AppError;
@@ -26,10 +27,13 @@ pub use context::Context;
 #[doc(hidden)]
 pub use executor::{Executor, Limits, Task, Work};
 pub(crate) use queries::{answer, answer_without_state};
+pub use retention::Retention;
 #[doc(hidden)]
 pub use runtime::Runtime;
 pub use runtime::Summary;
 pub(crate) use runtime::{Applied, Attached};
+pub use supervision::Supervision;
+use supervision::contain;
 pub use view::View;
 
 /// The code of an application. Register it with [`KvStateMachine::with_handler`](crate::KvStateMachine::with_handler).
@@ -76,6 +80,11 @@ pub trait Handler: Send + Sync + 'static {
     /// Returns the oldest version whose rows this build can read or migrate.
     fn oldest_version(&self) -> u32 {
         1
+    }
+
+    /// Returns the bounds on what the engine keeps for the application.
+    fn retention(&self) -> Retention {
+        Retention::DEFAULT
     }
 
     /// Runs one step of the migration from version `from` to the next one. After an upgrade, it is called until it is done.
@@ -136,9 +145,4 @@ fn check_not_retired(handler: &dyn Handler, version: u32) -> Result<()> {
 fn check_command(handler: &dyn Handler, command: &[u8], active: u32) -> Result<(), AppError> {
     let needed = contain(|| handler.since(command))?.map_err(|why| AppError::Undecodable { why })?.max(1);
     if needed > active { Err(AppError::TooNew { needed, active }) } else { Ok(()) }
-}
-
-/// Runs the application's code. The panic hook has already printed the message of a panic.
-fn contain<T>(code: impl FnOnce() -> T) -> Result<T, AppError> {
-    catch_unwind(AssertUnwindSafe(code)).map_err(|_| AppError::Panicked)
 }

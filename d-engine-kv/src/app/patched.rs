@@ -12,6 +12,7 @@ use bytes::Bytes;
 use d_engine_core::sync::{read_lock, write_lock};
 use d_engine_core::{Direction, Error, KvStore, KvView, Result};
 
+use super::supervision::in_store;
 use super::view::Rows as _;
 use crate::scan::Present;
 
@@ -41,7 +42,8 @@ impl LiveStore {
 
     pub(super) fn read<T>(&self, read: impl FnOnce(&dyn KvView) -> Result<T>) -> Result<T> {
         let store = read_lock(&self.0);
-        read(&Present(store.as_deref().ok_or_else(|| Error::backend("the state machine has been closed"))?))
+        let store = store.as_deref().ok_or_else(|| Error::backend("the state machine has been closed"))?;
+        in_store(|| read(&Present(store)))
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {

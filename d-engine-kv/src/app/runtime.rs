@@ -1,6 +1,6 @@
 //! The link between a state machine and the threads that run its application's code.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, Weak};
 
 use bytes::Bytes;
@@ -8,6 +8,7 @@ use d_engine_core::sync::{lock, read_lock, write_lock};
 use d_engine_core::{Direction, Error, KvAnswer, KvStore, KvView, LogId, Result};
 
 use super::patched::{LiveStore, Patch, Patches};
+use super::supervision::in_store;
 use super::view::{Rows, is_row_key};
 use super::{Handler, check_not_retired, queries, require};
 use crate::change::Change;
@@ -70,6 +71,9 @@ struct Link {
     /// Copies of the summary's fields, which every call reads.
     is_on_leader: AtomicBool,
     is_migrating: AtomicBool,
+    time_ms: AtomicU64,
+    /// The latest state whose rows may be in the store, or 0 while they are being replaced.
+    state: AtomicU64,
     /// Whether the state machine belongs to a node, and not to an offline tool.
     is_serving: AtomicBool,
     queries: Mutex<Vec<Weak<Past>>>,
@@ -94,6 +98,15 @@ impl Runtime {
     /// Returns whether commands and queries must wait for a migration.
     pub fn is_migrating(&self) -> bool {
         self.link.is_migrating.load(Ordering::Acquire)
+    }
+
+    /// Returns the time of the last applied command, in milliseconds since the Unix epoch.
+    pub fn time_ms(&self) -> u64 {
+        self.link.time_ms.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn state(&self) -> u64 {
+        self.link.state.load(Ordering::SeqCst)
     }
 
     /// Requires the application's code from now on, because a node may become the leader.
@@ -158,7 +171,7 @@ impl Runtime {
             .tables
             .upgrade()
             .iter()
-            .for_each(|tables| tables.between_chunks(&mut |tables| found = Some(read(tables))));
+            .for_each(|tables| in_store(|| tables.between_chunks(&mut |tables| found = Some(read(tables)))));
         found.ok_or_else(|| Error::backend("the state machine is closed, or its last write has failed"))
     }
 }
@@ -168,13 +181,15 @@ pub(crate) struct Attached(Arc<Link>);
 
 impl Attached {
     pub(crate) fn new(store: Arc<dyn KvStore>, tables: Weak<dyn Applied>) -> Self {
-        let (summary, is_on_leader, is_migrating, is_serving, queries) = Default::default();
+        let (summary, is_on_leader, is_migrating, time_ms, state, is_serving, queries) = Default::default();
         let this = Self(Arc::new(Link {
             store: LiveStore::new(store),
             tables,
             summary,
             is_on_leader,
             is_migrating,
+            time_ms,
+            state,
             is_serving,
             queries,
         }));
@@ -195,6 +210,8 @@ impl Attached {
 
     pub(crate) fn publish(&self, app: Option<&Installed>) {
         *write_lock(&self.0.summary) = app.map(Summary::of);
+        self.0.time_ms.store(app.map_or(0, |app| app.time_ms), Ordering::Relaxed);
+        self.0.state.store(app.map_or(0, |app| app.state), Ordering::SeqCst);
         self.0.is_migrating.store(app.is_some_and(|app| app.migrating_from.is_some()), Ordering::Release);
         self.0.is_on_leader.store(app.is_some_and(Installed::is_on_leader), Ordering::Release);
     }
@@ -212,6 +229,7 @@ impl Attached {
         if app.is_on_leader() && self.0.is_serving.load(Ordering::Relaxed) {
             require(handler, &app.name, app.version)?;
         }
+        self.0.state.store(app.state, Ordering::SeqCst);
         for past in lock(&self.0.queries).iter().filter_map(Weak::upgrade) {
             let mut replaced = lock(&past.replaced);
             if past.is_abandoned() {
@@ -232,6 +250,7 @@ impl Attached {
 
     /// Fails the running queries. Call it before the store's contents are replaced.
     pub(crate) fn interrupt_queries(&self) {
+        self.0.state.store(0, Ordering::SeqCst);
         for past in lock(&self.0.queries).drain(..).filter_map(|past| past.upgrade()) {
             past.is_interrupted.store(true, Ordering::SeqCst);
         }

@@ -8,6 +8,8 @@ use bytes::Bytes;
 use d_engine_core::command::{AppError, MAX_KEY_LEN};
 use d_engine_core::{Direction, Error, KvView, Result};
 
+use super::merge::Emptied;
+use super::supervision::{halt_application, is_stack_short};
 use crate::installed::Installed;
 use crate::layout::{StoreRange, user_key, with_store_key};
 use crate::overlay::Overlay;
@@ -18,12 +20,13 @@ use crate::scan::Scan;
 ///
 /// Keys are relative to the application's prefix. Keys that start with a dot hold its events and timers, and are not visible here.
 ///
-/// If the store fails, reads return nothing, and the request fails whatever the handler returns.
+/// If the store fails, or the state is replaced, a read does not return, and the request fails without an effect.
 pub struct View<'a> {
     rows: &'a dyn Rows,
     pub(super) app: &'a Installed,
     /// What the current command has written, by full key. `None` deletes the key.
     pub(super) writes: Writes,
+    emptied: RefCell<Emptied>,
     pub(super) next_event: u64,
     /// The first rule that the request broke.
     pub(super) misuse: OnceCell<AppError>,
@@ -40,6 +43,7 @@ impl<'a> View<'a> {
             rows,
             app,
             writes: Writes::new(),
+            emptied: RefCell::default(),
             next_event: app.next_event,
             misuse: OnceCell::new(),
             fault: OnceCell::new(),
@@ -102,11 +106,21 @@ impl<'a> View<'a> {
 
     pub(super) fn full_key(&self, parts: &[&[u8]]) -> Vec<u8> {
         self.unwind_if_abandoned();
+        if is_stack_short() {
+            self.fail("the application has nearly overflowed its stack; check it for endless recursion".to_owned());
+            halt_application();
+        }
         let prefix = &self.app.keys.start;
         let mut key = Vec::with_capacity(prefix.len() + parts.iter().map(|part| part.len()).sum::<usize>());
         key.extend_from_slice(prefix);
         parts.iter().for_each(|part| key.extend_from_slice(part));
         key
+    }
+
+    /// Sets a key, and returns what the command has written to it before.
+    pub(super) fn put_full(&mut self, key: Vec<u8>, value: Bytes) -> Option<Bytes> {
+        self.emptied.get_mut().note_put(&key);
+        self.writes.insert(key, Some(value)).flatten()
     }
 
     pub(super) fn get_full(&self, key: &[u8]) -> Option<Bytes> {
@@ -137,29 +151,23 @@ impl<'a> View<'a> {
         };
         let start = bound(start);
         let end = end.map_or_else(|| self.app.keys.end.as_deref().unwrap_or_default().to_vec(), bound);
-        let written = self.writes.range::<Vec<u8>, _>(&start..&end);
-        let deleted = written.clone().filter(|(_, value)| value.is_none()).count();
-        let mut found = self.read(|| self.rows.scan(&start, &end, direction, limit.saturating_add(deleted)));
-        if written.clone().next().is_some() {
-            let mut merged: BTreeMap<_, _> = found.into_iter().map(|(key, value)| (key, Some(value))).collect();
-            merged.extend(written.map(|(key, value)| (Bytes::copy_from_slice(key), value.clone())));
-            found = merged.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
-            if direction == Direction::Backward {
-                found.reverse();
-            }
-            found.truncate(limit);
-        }
+        let found = self.read(|| match self.writes.range::<Vec<u8>, _>(&start..&end).next() {
+            Some(_) => self.emptied.borrow_mut().scan((self.rows, &self.writes), (start, end), direction, limit),
+            None => self.rows.scan(&start, &end, direction, limit),
+        });
         found.into_iter().map(|(key, value)| (key.slice(self.app.keys.start.len()..), value)).collect()
     }
 
     fn read<T: Default>(&self, read: impl FnOnce() -> Result<T>) -> T {
         if self.fault.get().is_some() || self.is_reading.replace(true) {
+            halt_application();
             return T::default();
         }
         let found = read();
         self.is_reading.set(false);
         found.unwrap_or_else(|error| {
             self.fault.get_or_init(|| error);
+            halt_application();
             T::default()
         })
     }

@@ -90,6 +90,11 @@ impl Connection {
         Self::starting(address, Start::Anywhere, login)
     }
 
+    /// How often the connection has broken with requests in flight.
+    pub(super) fn losses(&self) -> u64 {
+        self.owner.pipeline.losses()
+    }
+
     fn starting(address: &str, start: Start, login: Login) -> Self {
         let address = host_and_port(address).to_owned();
         Self { owner: Arc::new(Owner { pipeline: Arc::new(Pipeline::new(address, start, login)) }) }

@@ -254,6 +254,16 @@ impl Client {
         self.with_credentials(Credentials::Token(token))
     }
 
+    /// Like [`with_token`](Self::with_token), with the token in a local file. When the file gets a new token of the same user, requests,
+    /// watches and leases continue with it.
+    ///
+    /// # Errors
+    /// Fails if `path` is not a regular file that contains a token.
+    pub fn with_token_file(&self, path: impl AsRef<std::path::Path>) -> Result<Self> {
+        let file = crate::wire::token_file::TokenFile::open(path.as_ref())?;
+        Ok(self.with_credentials(Credentials::TokenFile(Arc::new(file))))
+    }
+
     /// Returns a client that identifies itself as a node, for requests between members that do not use TLS.
     #[doc(hidden)]
     #[must_use]
@@ -536,6 +546,26 @@ impl ClientInner {
         })
     }
 
+    /// Like [`read`](Self::read), but gives up once two nodes were lost during the query, because it may be what crashes them.
+    async fn read_app(&self, query: Bytes, mode: ReadMode) -> Result<Reply> {
+        let (query, lost) = (&query, &AtomicUsize::new(0));
+        self.call(|connection, deadline, may_forward| async move {
+            let (at_leader, losses) = (mode == ReadMode::Lease && !may_forward, connection.losses());
+            let read = v1::Read { query: query.clone(), mode: mode_to_wire(mode), at_leader, key_value: true };
+            match connection.call_for_reply(Op::Read(read), half_way_to(deadline)).await {
+                Err(ClientError::Unavailable { why })
+                    if connection.losses() > losses && lost.fetch_add(1, Ordering::Relaxed) > 0 =>
+                {
+                    let why =
+                        format!("{why}. Two connections have broken during this query, so it is not retried again");
+                    Ok(Err(ClientError::unavailable(why)))
+                }
+                reply => reply.map(Ok),
+            }
+        })
+        .await?
+    }
+
     /// [`call_until`](ClientInner::call_until) with the time for one call, for attempts that keep their connection.
     async fn call<T, F>(&self, attempt: impl Fn(Connection, Instant, bool) -> F) -> Result<T>
     where
@@ -579,7 +609,7 @@ impl ClientInner {
     {
         let mut search = Search::new(may_forward);
         search.note(connection.address(), &error);
-        while !matches!(error, ClientError::Rejected { .. }) {
+        while !matches!(error, ClientError::Rejected { .. }) && !search.is_refused_by_tls(self.endpoints.len()) {
             let step = search.next_step(&error, self.endpoints.len());
             connection = match step.next {
                 Next::Same => connection,
@@ -669,6 +699,9 @@ impl KvCalls for ClientInner {
     }
 
     async fn ask(&self, query: KvQuery, mode: ReadMode) -> Result<(LogId, KvAnswer)> {
+        if matches!(query, KvQuery::App { .. }) {
+            return answer_of(Box::pin(self.read_app(query.encode(), mode)).await?);
+        }
         answer_of(self.read(query.encode(), mode, true).await?)
     }
 

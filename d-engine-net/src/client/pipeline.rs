@@ -65,6 +65,12 @@ struct State {
     /// The bytes that may be sent on the current stream, if a proxy limits them, and an upper bound for the bytes sent so far.
     stream_len_max: Option<usize>,
     stream_len: usize,
+    /// How often the token had changed when the current stream was opened.
+    token_changes: u64,
+    /// How many streams have ended with requests in flight.
+    losses: u64,
+    /// The stream ends once its requests have completed, so that the next one presents the new token.
+    is_draining: bool,
     next_deadline: Option<Instant>,
     /// Why the last attempt to connect has failed; `None`: it has not.
     failed: Option<String>,
@@ -137,6 +143,10 @@ impl Pipeline {
     /// How long the current stream has been open, if it is.
     pub(super) fn open_for(&self) -> Option<Duration> {
         lock(&self.state).opened_at.map(|at| at.elapsed())
+    }
+
+    pub(super) fn losses(&self) -> u64 {
+        lock(&self.state).losses
     }
 
     fn note_opened(&self) {
@@ -225,10 +235,15 @@ impl Pipeline {
 
     /// Takes the queued requests, up to the size of a frame.
     fn take(&self, stream: u64) -> Option<Vec<v1::Request>> {
+        let token_changes = self.login.credentials.changes();
         let mut state = lock(&self.state);
         let state = &mut *state;
         if state.stream != stream {
             return None;
+        }
+        state.is_draining = state.token_changes != token_changes;
+        if state.is_draining {
+            return (!state.sent.is_empty()).then(Vec::new);
         }
         let mut requests = Vec::with_capacity(state.queue.len().min(1024));
         let mut len = 0;
@@ -257,6 +272,9 @@ impl Pipeline {
                 completed.push((call, result));
             }
         }
+        if state.is_draining {
+            self.filled.notify_one();
+        }
         drop(state);
         for (call, result) in completed {
             match result {
@@ -283,6 +301,7 @@ impl Pipeline {
         state.opened_at = None;
         (state.has_responses, state.stream_len_max, state.stream_len) = (false, None, 0);
         let sent = std::mem::take(&mut state.sent);
+        state.losses += u64::from(!sent.is_empty());
         drop(state);
         sent.into_values().for_each(|call| call.give_up(why));
     }
@@ -319,6 +338,9 @@ impl Pipeline {
         state.queue = kept.into();
         state.queue_len = state.queue.iter().map(|request| op_len(&request.op)).sum();
         state.next_deadline = next.map(|next| next.max(now + SWEEP_INTERVAL_MIN));
+        if state.is_draining {
+            self.filled.notify_one();
+        }
         // Done under the lock, because it only wakes the callers.
         expired.into_iter().for_each(|call| call.give_up("timed out waiting for a response"));
         for request in late {
@@ -384,6 +406,8 @@ async fn reconnect(pipeline: &Arc<Pipeline>) {
 /// After silence in answer to frames the next attempt is by gRPC. Trying both at once would double the time that a caller loses to
 /// a node that hangs.
 async fn converse(pipeline: &Arc<Pipeline>, was_silent: &mut bool) -> Result<String, String> {
+    let token_changes = pipeline.login.credentials.changes();
+    lock(&pipeline.state).token_changes = token_changes;
     let number = lock(&pipeline.state).stream;
     if !std::mem::take(was_silent) && !pipeline.login.is_grpc_only {
         match Framed::open(pipeline).await {

@@ -9,11 +9,15 @@ const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// The maximum number of other nodes that an error describes.
 const CAUSES_MAX: usize = 4;
 
+/// One host name may stand for this many nodes.
+const TLS_ATTEMPTS_MIN: usize = 5;
+
 /// The attempts of one call so far.
 #[derive(Default)]
 pub(super) struct Search {
     attempts: usize,
     hints: usize,
+    tls_failures: usize,
     followed_hint: bool,
     /// The address and the latest error of each node that was tried, the most recent last.
     errors: Vec<(String, ClientError)>,
@@ -39,8 +43,14 @@ impl Search {
 
     /// Records why the node at `address` did not serve the call.
     pub(super) fn note(&mut self, address: &str, error: &ClientError) {
+        self.tls_failures += usize::from(error.tls_failure().is_some());
         self.errors.retain(|(other, _)| other != address);
         self.errors.push((address.to_owned(), error.clone()));
+    }
+
+    /// Whether every endpoint has been tried, and every attempt has failed in a way that no retry changes.
+    pub(super) fn is_refused_by_tls(&self, endpoints: usize) -> bool {
+        self.tls_failures > self.attempts && self.tls_failures >= TLS_ATTEMPTS_MIN && self.errors.len() >= endpoints
     }
 
     /// Adds the other nodes' causes to the last error. That one may only say that a node is down, while another node has

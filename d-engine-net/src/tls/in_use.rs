@@ -8,9 +8,6 @@ use super::DAY_S;
 use super::certificate::{Certificate, date};
 use super::setup::Setup;
 
-/// Warnings begin this long before a certificate expires.
-const NOTICE_S: u64 = 30 * DAY_S;
-
 /// A certificate that a port presents or trusts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -23,6 +20,8 @@ pub struct CertificateInUse {
     pub file: PathBuf,
     /// When it expires, in seconds since the Unix epoch.
     pub expires_at: u64,
+    /// When it became valid.
+    pub valid_from: u64,
 }
 
 /// What a port uses a certificate for.
@@ -63,7 +62,13 @@ impl Setup {
             for found in sorted {
                 let subject = found.name();
                 if seen.insert(subject.clone()) {
-                    all.push(CertificateInUse { role, subject, file: file.to_owned(), expires_at: found.not_after });
+                    all.push(CertificateInUse {
+                        role,
+                        subject,
+                        file: file.to_owned(),
+                        expires_at: found.not_after,
+                        valid_from: found.not_before,
+                    });
                 }
             }
         };
@@ -110,8 +115,10 @@ impl CertificateInUse {
             CertificateRole::NodeCa | CertificateRole::ClientCa => ("CA certificate", true),
         };
         let (what, date) = (format!("the {what} in {} ({})", self.file.display(), self.subject), date(self.expires_at));
+        let mut status = crate::api::CertificateStatus::default();
+        (status.valid_from, status.expires_at) = (self.valid_from, self.expires_at);
         Some(match self.expires_at.checked_sub(now) {
-            Some(NOTICE_S..) => return None,
+            Some(_) if !status.expires_soon(now) => return None,
             Some(left) => format!(
                 "{what} expires on {date}, in {} days; replace the file before then (the node reloads it \
                  automatically)",

@@ -22,6 +22,7 @@ pub(crate) enum Credentials {
     None,
     /// The token of a user.
     Token(AccessToken),
+    TokenFile(std::sync::Arc<super::token_file::TokenFile>),
     /// That it is a node of the cluster: it has checked its clients' calls itself.
     Node,
 }
@@ -32,6 +33,9 @@ impl Credentials {
         let mut request = Request::new(message);
         match self {
             Self::None => {}
+            Self::TokenFile(file) => {
+                return Self::Token(file.current(|token, _| token.clone())).request(request.into_inner());
+            }
             Self::Token(token) => {
                 // Names and digits are always valid here.
                 if let Ok(mut value) = AsciiMetadataValue::try_from(format!("{SCHEME} {}", token.reveal())) {
@@ -45,6 +49,11 @@ impl Credentials {
             }
         }
         request
+    }
+
+    /// How often the token has changed.
+    pub(crate) fn changes(&self) -> u64 {
+        if let Self::TokenFile(file) = self { file.current(|_, changes| changes) } else { 0 }
     }
 
     /// The same metadata for plain frames: a line `name: value` for each entry.

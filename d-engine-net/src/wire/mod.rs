@@ -11,6 +11,7 @@ pub(crate) mod liveness;
 pub(crate) mod names;
 pub(crate) mod pipeline_frame;
 pub(crate) mod route;
+pub(crate) mod token_file;
 
 pub(crate) use crate::api::{COMMAND_LEN_MAX, FRAME_LEN_MAX, Hello, SNAPSHOT_CHUNK_LEN_MAX};
 pub(crate) use generated::{DESCRIPTORS, health, v1};

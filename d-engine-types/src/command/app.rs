@@ -234,7 +234,8 @@ pub enum AppError {
         /// Which clocks differ, and what to do about it.
         why: String,
     },
-    /// The command would increase the size of the data while the quota is exceeded.
+    /// The command would increase the size of the data while the quota is exceeded. Callers never receive this variant: they get
+    /// `Reason::QuotaExceeded`, as for any other write.
     #[error(
         "the command would add data, and the quota is exceeded; run commands that remove data, add memory, or raise \
          limits.max_data_bytes"

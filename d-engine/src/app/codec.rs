@@ -56,7 +56,32 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 /// Decodes a command or a query, which any client may have encoded.
 pub(super) fn decode_request<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     check_request(bytes)?;
-    decode(bytes)
+    decode(bytes).map_err(|why| {
+        let mut unread = bytes;
+        let is_mistyped = match rmp_serde::from_read::<_, T>(&mut unread) {
+            Err(Error::Syntax(text)) => text.starts_with("invalid "),
+            decoded => decoded.is_err(),
+        };
+        let mut path = Vec::new();
+        if is_mistyped && find_path(&mut { bytes }, unread.len(), &mut path).is_none() && !path.is_empty() {
+            return format!("{why}, in the field {}", path.join("."));
+        }
+        why
+    })
+}
+
+/// Skips one value. Returns `None` once only `unread` bytes are left, with the names of the enclosing fields in `path`.
+fn find_path(bytes: &mut &[u8], unread: usize, path: &mut Vec<String>) -> Option<()> {
+    let (is_map, depth) = (matches!(bytes.first()?, 0x80..=0x8f | 0xde | 0xdf), path.len());
+    for child in 0..skip_head(bytes).filter(|_| bytes.len() > unread)? {
+        if is_map && child % 2 == 0 {
+            path.truncate(depth);
+            path.extend(decode::<String>(bytes).map(|name| name.escape_debug().take(64).collect()));
+        }
+        find_path(bytes, unread, path)?;
+    }
+    path.truncate(depth);
+    Some(())
 }
 
 /// Checks that `bytes` is exactly one value, nested at most [`DEPTH_MAX`] deep.

@@ -52,6 +52,10 @@ impl<A: App> Handler for Typed<A> {
         A::RUNS_ON_LEADER
     }
 
+    fn retention(&self) -> untyped::Retention {
+        A::RETENTION
+    }
+
     fn oldest_version(&self) -> u32 {
         A::OLDEST_VERSION
     }

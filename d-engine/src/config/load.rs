@@ -1,6 +1,6 @@
 //! Reads a configuration in layers: file < environment < overrides. Collects every error before it gives up.
 
-mod file;
+pub(super) mod file;
 mod nearest;
 mod syntax_hints;
 
@@ -296,7 +296,7 @@ mod tests {
         {
             assert!(load(variable, value).unwrap_err().to_string().contains(variable), "{variable}={value}");
         }
-        assert!(load("D_ENGINE__CLUSTER__JOIN", "").is_ok(), "there is nothing to erase");
+        assert!(load("D_ENGINE__CLUSTER__PEERS", "").is_ok(), "there is nothing to erase");
     }
 
     #[test]

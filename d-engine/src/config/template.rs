@@ -124,7 +124,7 @@ mod tests {
                 .unwrap_or_else(|why| panic!("{}: {why}", key.name()));
             let written =
                 format!("[{}]\n{} = {}\n", key.section(), key.name_in_section(), key.in_file(&config).unwrap());
-            let content = crate::config::file::File { path: "", text: &written }.read();
+            let content = crate::config::load::file::File { path: "", text: &written }.read();
             let mut read = NodeConfig::default();
             key.set(&mut read, &content.settings[0].1).unwrap();
             assert_eq!(read, config, "{written}");

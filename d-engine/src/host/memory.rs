@@ -20,6 +20,11 @@ const STACK_BYTES: u64 = 2 << 20;
 /// Above the first, the kernel kills the process. Above the second, it throttles it so much that it no longer serves requests.
 const V2_LIMITS: [&str; 2] = ["memory.max", "memory.high"];
 
+/// The stack size of a thread that runs an application's code. Only the used pages take memory, but all count against a resource limit.
+pub(crate) fn application_stack_bytes() -> usize {
+    Limits::cached().mapped.map_or(u64::MAX, |limit| limit / 256).clamp(STACK_BYTES, 64 << 20) as usize
+}
+
 /// Returns the memory available to this process: the lowest of the RAM, the cgroup limits and the resource limits.
 pub(crate) fn limit() -> Option<u64> {
     let Limits { resident, mapped, .. } = Limits::cached();

@@ -3,6 +3,7 @@
 mod access_guard;
 mod access_replay;
 pub(crate) mod belonging;
+pub(crate) mod guest;
 pub(crate) mod recovery;
 pub(crate) mod shutdown;
 pub(crate) mod start;

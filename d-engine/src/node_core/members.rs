@@ -100,7 +100,9 @@ impl Members {
             quota.data_bytes = data_bytes.unwrap_or(quota.data_bytes);
             Some(quota)
         });
-        own.into_iter().chain(others).min_by_key(|quota| (!quota.is_exceeded(), quota.max_bytes))
+        own.into_iter()
+            .chain(others)
+            .min_by_key(|quota| (!quota.is_memory_short, !quota.is_exceeded(), quota.max_bytes))
     }
 
     /// Lifts the limits of former members, and adopts what the others know about members that this node has not heard from.

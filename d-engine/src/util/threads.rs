@@ -37,15 +37,23 @@ pub(crate) fn spawn(
     })
 }
 
+tokio::task_local! {
+    /// Each [`spawn_blocking`] holds a clone until its result is taken or dropped.
+    pub(crate) static BLOCKING_WORK: std::sync::Arc<()>;
+}
+
 /// Runs `work` on tokio's blocking pool. It starts at once, and continues if the future is dropped.
 ///
 /// tokio compiles its task machinery again for each type of closure and result, so both are boxed.
 pub(crate) fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = Result<T, JoinError>> {
-    let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
+    let held = BLOCKING_WORK.try_with(Clone::clone).ok();
+    let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new((work(), held)));
     let task = tokio::task::spawn_blocking(work);
-    async move { Ok(*task.await?.downcast().expect("the task returns the result of `work`")) }
+    async move {
+        Ok(task.await?.downcast::<(T, Option<std::sync::Arc<()>>)>().expect("the task returns the result of `work`").0)
+    }
 }
 
 /// Joins the threads that end in time; returns the names of the others. Polls, because a join cannot be given up, not even by the

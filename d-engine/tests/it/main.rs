@@ -21,6 +21,7 @@ mod credentials;
 mod custom_commands;
 mod cut_off;
 mod damaged_tail;
+mod dead_ends;
 mod external_stores;
 mod failing_storage;
 mod full_disks;

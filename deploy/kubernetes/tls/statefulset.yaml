@@ -34,6 +34,8 @@
 - op: add
   path: /spec/template/spec/volumes
   value:
+    - name: tmp
+      emptyDir: {}
     - name: identities
       secret:
         secretName: d-engine-tls

@@ -129,6 +129,7 @@ impl Signals {
         const CAUGHT: [Signal; 6] = [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
         let ignored = ignored_signals();
         let caught = CAUGHT.into_iter().filter(|signal| ignored & (1 << (signal.as_raw() - 1)) == 0);
+        crate::common::signals::claim();
         let streams = caught.map(|signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?)));
         let streams: io::Result<_> = streams.collect();
         streams.map(Self).map_err(|error| Failure::new(format!("cannot install signal handlers: {error}")))

@@ -16,7 +16,7 @@ use crate::common::client::ClientArguments;
 use crate::common::failure::Failure;
 use crate::common::input::{Spelling, spelled};
 use crate::common::output::{Format, print, print_bytes, print_error, set_bytes};
-use crate::common::signals::until_ctrl_c;
+use crate::common::signals::until_interrupted;
 use crate::common::streams;
 use crate::common::text::shown;
 
@@ -69,8 +69,8 @@ pub(crate) async fn watch(arguments: WatchArguments) -> Result<(), Failure> {
         return command::run_for_each(arguments).await;
     }
     let (timeout, limit) = (arguments.client.timeout, arguments.limit);
-    let Some(timeout) = timeout else { return until_ctrl_c(follow(arguments)).await };
-    match tokio::time::timeout(timeout, until_ctrl_c(follow(arguments))).await {
+    let Some(timeout) = timeout else { return until_interrupted(follow(arguments)).await };
+    match tokio::time::timeout(timeout, until_interrupted(follow(arguments))).await {
         Ok(ended) => ended,
         Err(_) => timed_out(timeout, limit),
     }

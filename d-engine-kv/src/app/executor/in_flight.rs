@@ -6,12 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use d_engine_core::compat::PopWhen as _;
-use d_engine_core::{Direction, Result};
+use d_engine_core::{Direction, Error, Result};
 use hashbrown::HashSet;
 
 use super::task::Work;
 use crate::app::patched::{Patch, Patches};
 use crate::app::runtime::Runtime;
+use crate::app::supervision::is_in_application;
 use crate::app::view::{Rows, Writes};
 
 pub(super) struct InFlight {
@@ -22,6 +23,8 @@ pub(super) struct InFlight {
     state: u64,
     /// The number of the last state that this executor has made. The first one is random, so that no two executors share any.
     counter: u64,
+    /// The initial values of `state` and `counter`.
+    origin: (u64, u64),
     /// The final state and the growth of each group of sealed steps, oldest first.
     sealed: VecDeque<(u64, i64)>,
     unsealed_growth: i64,
@@ -37,7 +40,19 @@ impl InFlight {
         // Above the log indexes that number the other states, and far from overflowing.
         let counter = random >> 2 | 1 << 63;
         let (patches, sealed, started, batches) = Default::default();
-        Self { runtime, is_abandoned, patches, state, counter, sealed, unsealed_growth: 0, growth: 0, started, batches }
+        Self {
+            runtime,
+            is_abandoned,
+            patches,
+            state,
+            counter,
+            origin: (state, counter),
+            sealed,
+            unsealed_growth: 0,
+            growth: 0,
+            started,
+            batches,
+        }
     }
 
     /// Forgets what has been applied, and marks the retries in `batch`. Everything before the batch must have been sealed.
@@ -68,6 +83,19 @@ impl InFlight {
         Ok(())
     }
 
+    /// Whether another executor, or a snapshot, has changed the rows.
+    pub(super) fn is_outdated(&self) -> bool {
+        let stored = self.runtime.state();
+        stored != self.origin.0 && !(self.origin.1..=self.counter).contains(&stored)
+    }
+
+    fn unless_outdated<T>(&self, found: T) -> Result<T> {
+        match is_in_application() && self.is_outdated() {
+            true => Err(Error::backend("the state was changed during the command")),
+            false => Ok(found),
+        }
+    }
+
     pub(super) fn add(&mut self, writes: Writes) {
         self.patches.extend(writes.into_iter().map(|(key, value)| (key, Patch { value, base: self.counter })));
     }
@@ -96,11 +124,13 @@ impl InFlight {
 
 impl Rows for InFlight {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.patches.get(key).map_or_else(|| self.runtime.store().get(key), |patch| Ok(patch.value.clone()))
+        self.patches
+            .get(key)
+            .map_or_else(|| self.unless_outdated(self.runtime.store().get(key)?), |patch| Ok(patch.value.clone()))
     }
 
     fn scan(&self, start: &[u8], end: &[u8], direction: Direction, limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
-        self.runtime.store().scan((start, end), direction, limit, || &self.patches)
+        self.unless_outdated(self.runtime.store().scan((start, end), direction, limit, || &self.patches)?)
     }
 
     fn is_abandoned(&self) -> bool {

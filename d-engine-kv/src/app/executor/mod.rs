@@ -78,7 +78,8 @@ impl Executor {
         let app = runtime.between_chunks(|tables| tables.app.clone())?.filter(Installed::is_on_leader);
         let app = app.ok_or_else(|| Error::invalid("the application does not run on the leader"))?;
         let rows = InFlight::new(runtime.clone(), app.state, random, is_abandoned);
-        let (handler, quota) = (runtime.handler_for(&app)?, Quota::load(&rows, &app)?);
+        let handler = runtime.handler_for(&app)?;
+        let quota = Quota::load(&rows, &app, handler.retention())?;
         Ok(Self {
             handler,
             app,
@@ -131,11 +132,24 @@ impl Executor {
         let (verdict, writes) = match step {
             Ok(step) => step,
             Err(Stop::Failed(why)) => (Verdict::Failed(why), Writes::new()),
+            // Replicas will ignore the entry, and the caller submits the work again.
+            Err(Stop::Store(_)) if self.rows.is_outdated() => (Verdict::Retry, Writes::new()),
             Err(Stop::Store(error)) => return Err(error),
         };
         effects::encode_step(&mut self.steps, &self.app, work.session, verdict, &writes);
         self.rows.add(writes);
         Ok(())
+    }
+
+    /// Leaves a timer of the current batch for a later one.
+    pub fn skip_timer(&mut self) {
+        effects::encode_step(&mut self.steps, &self.app, None, Verdict::Retry, &Writes::new());
+    }
+
+    /// Sets by how many bytes the data may grow, beyond the quota if need be, for work that must finish before the application can
+    /// make room: a migration, and remembering the idempotency key of a command that deletes.
+    pub fn set_reserve(&mut self, bytes: u64) {
+        self.quota.reserve_bytes = bytes;
     }
 
     /// Returns the size of the steps that have not been sealed, in bytes.
@@ -168,9 +182,16 @@ impl Executor {
         if result.is_err() {
             effects = self.in_context(0, &call.caller, |_| Ok(()))?.1;
         }
-        let expiry_ms = self.remember(call, &result, &mut effects.writes);
-        let writes = self.admit(effects)?;
-        self.app.next_expiry_ms = self.app.next_expiry_ms.or(expiry_ms);
+        let mut record = Writes::new();
+        let expiry_ms = self.remember(call, &result, &mut record);
+        if expiry_ms.is_some()
+            && !(effects.writes.values().any(Option::is_none) && self.quota.reserve(&record, &mut self.rows)?)
+        {
+            effects.writes.append(&mut record);
+        }
+        let mut writes = self.admit(effects)?;
+        writes.extend(record);
+        self.app.next_expiry_ms = self.app.next_expiry_ms.into_iter().chain(expiry_ms).min();
         Ok((Verdict::Returned(result), writes))
     }
 
@@ -191,7 +212,11 @@ impl Executor {
         let (unfinished, effects) = self.in_context(seed, &AppCaller::Local, |cx| {
             contain(|| versions.find(|from| self.handler.migrate(cx, *from) == Progress::More))
         })?;
-        let writes = self.admit(effects)?;
+        let room_bytes = self.quota.limits.room_bytes;
+        self.quota.limits.room_bytes = room_bytes.max(self.quota.reserve_bytes);
+        let admitted = self.admit(effects);
+        self.quota.limits.room_bytes = room_bytes;
+        let writes = admitted?;
         self.app.migrating_from = unfinished;
         Ok((Verdict::Upgraded, writes))
     }

@@ -1,4 +1,4 @@
-//! Idempotency keys: the result of the first call with a key is kept for a day.
+//! Idempotency keys: the result of the first call with a key is kept for the application's retention time.
 
 use bytes::Bytes;
 use d_engine_core::command::{AppCaller, AppSubmission};
@@ -12,7 +12,6 @@ use crate::app::view::{Rows as _, Writes};
 const ONCE: &[u8] = b".once/";
 const EXPIRY: &[u8] = b".expiry/";
 const AFTER_EXPIRY: &[u8] = b".expiry0";
-const RETENTION_MS: u64 = 24 * 3_600_000;
 /// Deadlines are rounded up to this, so that keys expire in groups.
 const GRANULARITY_MS: u64 = 1000;
 const EXPIRED_PER_STEP: usize = 1000;
@@ -32,7 +31,8 @@ impl Executor {
         writes: &mut Writes,
     ) -> Option<u64> {
         let (name, view) = (name_of(call)?, self.view());
-        let expiry_ms = (self.app.time_ms + RETENTION_MS).next_multiple_of(GRANULARITY_MS);
+        let retention_ms = self.handler.retention().idempotency_keys.as_millis().min(1 << 60) as u64;
+        let expiry_ms = (self.app.time_ms + retention_ms).next_multiple_of(GRANULARITY_MS);
         let (kind, Ok(bytes) | Err(bytes)) = (if result.is_ok() { b"1" } else { b"0" }, result);
         writes.insert(view.full_key(&[ONCE, &name]), Some([kind, &bytes[..]].concat().into()));
         writes.insert(view.full_key(&[EXPIRY, digits(expiry_ms).as_bytes(), b"/", &name]), Some(Bytes::new()));

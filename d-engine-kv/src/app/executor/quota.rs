@@ -11,12 +11,11 @@ use d_engine_core::{Direction, Result};
 
 use super::Stop;
 use super::in_flight::InFlight;
+use crate::app::Retention;
 use crate::app::context::{EVENTS, ROW_OVERHEAD_BYTES, parse_digits};
 use crate::app::view::{Rows as _, Writes, is_row_key};
 use crate::installed::Installed;
 
-/// The retained events take at most this, and a quarter of the quota.
-const EVENT_BYTES_MAX: i64 = 64 << 20;
 /// The margin is an eighth of the quota, within these bounds.
 const MARGIN_BYTES: (i64, i64) = (256 << 10, 4 << 20);
 /// While the room is this many times what is being written, the replaced values need not be read.
@@ -43,6 +42,8 @@ impl Limits {
 
 pub(super) struct Quota {
     pub(super) limits: Limits,
+    pub(super) reserve_bytes: u64,
+    retention: Retention,
     /// The number and size of each retained event, oldest first.
     events: VecDeque<(u64, i64)>,
     event_bytes: i64,
@@ -51,7 +52,7 @@ pub(super) struct Quota {
 }
 
 impl Quota {
-    pub(super) fn load(rows: &InFlight, app: &Installed) -> Result<Self> {
+    pub(super) fn load(rows: &InFlight, app: &Installed, retention: Retention) -> Result<Self> {
         let (mut events, end) = (VecDeque::new(), app_event_key(&app.name, u64::MAX));
         loop {
             let start = app_event_key(&app.name, events.back().map_or(0, |(number, _)| number + 1));
@@ -60,7 +61,14 @@ impl Quota {
                 .extend(page.iter().filter_map(|(key, value)| Some((event_number(app, key)?, size(key, Some(value))))));
             if events.len() == before {
                 let event_bytes = events.iter().map(|(_, bytes)| bytes).sum();
-                return Ok(Self { limits: Limits::NONE, events, event_bytes, overdraft: 0 });
+                return Ok(Self {
+                    limits: Limits::NONE,
+                    reserve_bytes: 0,
+                    retention,
+                    events,
+                    event_bytes,
+                    overdraft: 0,
+                });
             }
         }
     }
@@ -98,8 +106,8 @@ impl Quota {
             return Err(AppError::QuotaExceeded.into());
         }
 
-        let bytes_max = EVENT_BYTES_MAX.min(quota / 4) - emitted_bytes;
-        let count_max = (APP_EVENTS_KEPT as usize).saturating_sub(emitted.len());
+        let bytes_max = i64::try_from(self.retention.event_bytes).unwrap_or(i64::MAX).min(quota / 4) - emitted_bytes;
+        let count_max = (self.retention.events.min(APP_EVENTS_KEPT) as usize).saturating_sub(emitted.len());
         while (growth > room || !emitted.is_empty() && (self.event_bytes > bytes_max || self.events.len() > count_max))
             && let Some((number, bytes)) = self.events.pop_front()
         {
@@ -111,6 +119,15 @@ impl Quota {
         self.event_bytes += emitted_bytes;
         rows.grow(growth);
         Ok(())
+    }
+
+    /// Takes the room for new keys from the reserve, and returns whether it suffices.
+    pub(super) fn reserve(&self, writes: &Writes, rows: &mut InFlight) -> Result<bool, AppError> {
+        self.check_keys(writes)?;
+        let bytes: i64 = writes.iter().map(|(key, value)| size(key, value.as_ref())).sum();
+        let fits = (rows.growth().max(0) + bytes).cast_unsigned() <= self.reserve_bytes;
+        rows.grow(if fits { bytes } else { 0 });
+        Ok(fits)
     }
 
     pub(super) fn check_keys(&self, writes: &Writes) -> Result<(), AppError> {

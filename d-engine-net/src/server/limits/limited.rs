@@ -15,6 +15,7 @@ use tonic::server::NamedService;
 use tonic::{Code, Status};
 
 use super::deadline::{Deadline, grpc_timeout};
+use super::paced::Paced;
 use super::partial::{CALL_BYTES, Partials, Refused};
 use super::quota::{Full, Place, Quota};
 use super::rate::Rates;
@@ -105,6 +106,7 @@ where
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let asked = Asked::new(&self.limits.traffic, request.uri().path());
+        let paced = Paced::of_path(request.uri().path());
         let reader = info(request.extensions()).map(|info| Arc::clone(&info.reader));
         let from = reader.as_ref().map(|reader| reader.address());
         let rate = self.limits.rates.take(from.map(|from| from.ip())).map_err(ClientError::unavailable);
@@ -125,13 +127,14 @@ where
         };
         // A lasting answer has a place among the watches.
         let more = if self.lasting == Lasting::Neither { CALL_BYTES } else { 0 };
-        Answering { answer, asked: Some(asked), reader, more, place, deadline: Deadline::after(timeout) }
+        Answering { answer, asked: Some(asked), paced, reader, more, place, deadline: Deadline::after(timeout) }
     }
 }
 
 /// A call until its answer begins.
 pub(crate) struct Answering<F> {
     answer: Answer<F>,
+    paced: Option<Box<Paced>>,
     asked: Option<Asked>,
     reader: Option<Arc<Reader>>,
     /// Bytes that its answer takes besides its length.
@@ -169,13 +172,22 @@ impl<F: Future<Output = Result<http::Response<Body>, Infallible>> + Unpin> Futur
         let (reader, more, place) = (this.reader.take(), this.more, this.place.take());
         let asked = this.asked.take().and_then(|asked| asked.answered(response.headers()));
         let deadline = std::mem::take(&mut this.deadline);
-        Poll::Ready(Ok(response.map(|body| Outgoing { body, asked, reader, more, deadline, _place: place })))
+        Poll::Ready(Ok(response.map(|body| Outgoing {
+            body,
+            paced: this.paced.take(),
+            asked,
+            reader,
+            more,
+            deadline,
+            _place: place,
+        })))
     }
 }
 
 /// An answer as it is sent.
 pub(crate) struct Outgoing {
     body: Body,
+    paced: Option<Box<Paced>>,
     /// Until the status is sent, which comes last.
     asked: Option<Asked>,
     reader: Option<Arc<Reader>>,
@@ -186,8 +198,16 @@ pub(crate) struct Outgoing {
 
 impl Outgoing {
     /// The body of an HTTP response that is no gRPC.
-    pub(crate) fn unframed(body: Body, reader: Arc<Reader>) -> Self {
-        Self { body, asked: None, reader: Some(reader), more: 0, deadline: Deadline::Never, _place: None }
+    pub(crate) fn unframed(path: &str, body: Body, reader: Arc<Reader>) -> Self {
+        Self {
+            body,
+            paced: Paced::of_path(path),
+            asked: None,
+            reader: Some(reader),
+            more: 0,
+            deadline: Deadline::Never,
+            _place: None,
+        }
     }
 
     /// Returns the next frame of the body. If the deadline passes while the body waits, the error status ends the response.
@@ -210,6 +230,12 @@ impl http_body::Body for Outgoing {
         if this.reader.as_ref().is_some_and(|reader| reader.is_closed()) {
             return Poll::Ready(Some(Err(Status::unavailable("the connection is being closed"))));
         }
+        if let (Some(paced), Some(reader)) = (&mut this.paced, &this.reader) {
+            if let Some(piece) = paced.pieces.pop_front() {
+                return Poll::Ready(Some(Ok(Frame::data(piece))));
+            }
+            ready!(paced.poll_room(reader, context));
+        }
         let frame = ready!(this.poll_body(context));
         if let Some(Ok(frame)) = &frame
             && let Some(trailers) = frame.trailers_ref()
@@ -217,11 +243,15 @@ impl http_body::Body for Outgoing {
             this.asked = this.asked.take().and_then(|asked| asked.answered(trailers));
         }
         let Some(reader) = &this.reader else { return Poll::Ready(frame) };
-        Poll::Ready(frame.map(|frame| frame.map(|frame| frame.map_data(|data| reader.count(data, this.more)))))
+        let count = |data: Bytes| match &mut this.paced {
+            Some(paced) => paced.split(reader, &data),
+            None => reader.count(data, this.more),
+        };
+        Poll::Ready(frame.map(|frame| frame.map(|frame| frame.map_data(count))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.body.is_end_stream() && self.paced.as_ref().is_none_or(|paced| paced.pieces.is_empty())
     }
 
     fn size_hint(&self) -> SizeHint {

@@ -163,6 +163,15 @@ impl Reader {
         all <= limit / 4 * 7 && lock(&self.unread).as_ref().is_some_and(|answers| answers.unread <= limit / 16)
     }
 
+    /// Whether a response that can wait should. Slow connections are closed meanwhile, so the wait ends.
+    pub(super) fn must_wait(&self) -> bool {
+        let all = self.readers.bytes.load(Ordering::Relaxed);
+        if all > self.readers.bytes_max {
+            self.readers.close_one(all, Instant::now());
+        }
+        all > self.readers.bytes_max / 2 * 3
+    }
+
     /// Counts these bytes of an answer until the socket has taken them, and `more` that are kept with them.
     pub(crate) fn count(self: &Arc<Self>, data: Bytes, more: usize) -> Bytes {
         let counted = data.len() + more;

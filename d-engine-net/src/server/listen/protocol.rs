@@ -154,6 +154,7 @@ impl PortClient {
             let lasting = if self.protocol.is_lasting(request.uri().path()) { Lasting::Both } else { Lasting::Neither };
             return limits.guard(lasting, Calls(&self)).call(request).await;
         }
+        let uri = request.uri().clone();
         let response = match limits.rates.take(Some(self.address().ip())) {
             Ok(()) => {
                 let request = request.map(|body| Body::new(Incoming::unframed(body, Arc::clone(limits))));
@@ -165,7 +166,7 @@ impl PortClient {
                 refused
             }
         };
-        Ok(response.map(|body| Outgoing::unframed(body, Arc::clone(&self.info.reader))))
+        Ok(response.map(|body| Outgoing::unframed(uri.path(), body, Arc::clone(&self.info.reader))))
     }
 }
 

@@ -34,8 +34,8 @@ impl NodeTls {
     pub fn describe(&self, port: &mut ListenerStatus) {
         port.tls_required = self.is_required();
         port.client_certificates = port.tls_required && self.requires_client_certificate();
-        let status = |CertificateInUse { role, subject, expires_at, .. }| {
-            filled!(CertificateStatus { role: role.name().to_owned(), subject, expires_at })
+        let status = |CertificateInUse { role, subject, expires_at, valid_from, .. }| {
+            filled!(CertificateStatus { role: role.name().to_owned(), subject, expires_at, valid_from })
         };
         port.certificates = self.certificates().into_iter().map(status).collect();
     }

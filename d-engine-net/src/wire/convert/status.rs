@@ -159,16 +159,21 @@ fn member_from_wire(member: v1::MemberStatus) -> Result<MemberStatus, Malformed>
 
 fn listener_to_wire(listener: ListenerStatus) -> v1::ListenerStatus {
     let ListenerStatus { name, address, tls_required, client_certificates, connections, certificates, .. } = listener;
-    let certificate =
-        |CertificateStatus { role, subject, expires_at, .. }| v1::CertificateStatus { role, subject, expires_at };
+    let certificate = |CertificateStatus { role, subject, expires_at, valid_from, .. }| v1::CertificateStatus {
+        role,
+        subject,
+        expires_at,
+        valid_from,
+    };
     let certificates = certificates.into_iter().map(certificate).collect();
     v1::ListenerStatus { name, address, tls_required, client_certificates, connections, certificates }
 }
 
 fn listener_from_wire(listener: v1::ListenerStatus) -> ListenerStatus {
     let v1::ListenerStatus { name, address, tls_required, client_certificates, connections, certificates } = listener;
-    let certificate =
-        |v1::CertificateStatus { role, subject, expires_at }| filled!(CertificateStatus { role, subject, expires_at });
+    let certificate = |v1::CertificateStatus { role, subject, expires_at, valid_from }| {
+        filled!(CertificateStatus { role, subject, expires_at, valid_from })
+    };
     let certificates = certificates.into_iter().map(certificate).collect();
     filled!(ListenerStatus { name, address, tls_required, client_certificates, connections, certificates })
 }

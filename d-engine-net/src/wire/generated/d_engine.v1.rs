@@ -3736,6 +3736,8 @@ pub struct CertificateStatus {
     /// In seconds since 1970.
     #[prost(uint64, tag = "3")]
     pub expires_at: u64,
+    #[prost(uint64, tag = "4")]
+    pub valid_from: u64,
 }
 /// A new leader, a change of the members, a snapshot sent, a problem or its end.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

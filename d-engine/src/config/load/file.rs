@@ -21,23 +21,23 @@ const STATEMENT_LINES_MAX: usize = 50;
 
 /// A file's text, and how errors call the file.
 #[derive(Clone, Copy)]
-pub(super) struct File<'a> {
-    pub(super) path: &'a str,
-    pub(super) text: &'a str,
+pub(in crate::config) struct File<'a> {
+    pub(in crate::config) path: &'a str,
+    pub(in crate::config) text: &'a str,
 }
 
 /// What a file says.
 #[derive(Default)]
-pub(super) struct Content {
+pub(in crate::config) struct Content {
     /// Keys as `section.name`, in the order of the lines.
-    pub(super) settings: Vec<(String, Value, Place)>,
+    pub(in crate::config) settings: Vec<(String, Value, Place)>,
     /// Keys whose statements are broken.
-    pub(super) unread: Vec<String>,
-    pub(super) problems: Vec<ConfigProblem>,
+    pub(in crate::config) unread: Vec<String>,
+    pub(in crate::config) problems: Vec<ConfigProblem>,
 }
 
 impl File<'_> {
-    pub(super) fn read(self) -> Content {
+    pub(in crate::config) fn read(self) -> Content {
         let mut content = Content::default();
         let mut rest = self.text.to_owned();
         while let Some(broken) = self.read_rest(&rest, &mut content) {

@@ -15,6 +15,10 @@ static EXPIRY: Metric = Metric::seconds(
     "d_engine_net_listener_certificate_expiry_timestamp_seconds",
     "expiry time of a certificate that a port presents or trusts, in seconds since the Unix epoch",
 );
+static LIFETIME: Metric = Metric::seconds(
+    "d_engine_net_listener_certificate_lifetime_seconds",
+    "total validity period of a certificate that a port presents or trusts",
+);
 static CONNECTIONS: Metric = Metric::count("d_engine_net_listener_connections", "open client connections on a port");
 static EXPOSED: Metric = Metric::count(
     "d_engine_net_listener_exposed",
@@ -52,6 +56,8 @@ impl Listeners {
             for certificate in &port.certificates {
                 let more = [("role", &*certificate.role), ("subject", &*certificate.subject)];
                 reporter.gauge(&EXPIRY, &[labels, more].concat(), certificate.expires_at as f64);
+                let lifetime = certificate.expires_at.saturating_sub(certificate.valid_from);
+                reporter.gauge(&LIFETIME, &[labels, more].concat(), lifetime as f64);
             }
         }
         if let Some(expires_at) = first_expiry(&ports) {

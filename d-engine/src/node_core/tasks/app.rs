@@ -96,7 +96,13 @@ pub(super) async fn fire_timers(node: Weak<NodeCore>) {
 async fn execute_due(node: &NodeCore, app: &App) -> Result<bool> {
     let task = match app.summary() {
         Some(summary) if summary.migrating_from.is_some() => Task::Migrate,
-        Some(summary) if summary.next_work_ms.is_some_and(|at_ms| at_ms <= clocks::wall_ms(node)) => Task::Tidy,
+        Some(summary)
+            if summary
+                .next_work_ms
+                .is_some_and(|at_ms| at_ms <= clocks::app_time_ms(node, app, clocks::wall_ms(node))) =>
+        {
+            Task::Tidy
+        }
         _ => return Ok(false),
     };
     // A batch of slow timers can take longer than a request may.
@@ -108,7 +114,12 @@ async fn execute_due(node: &NodeCore, app: &App) -> Result<bool> {
 
 /// Proposes `commands` times to fire timers if one is due, and returns how many have fired.
 async fn fire_due(node: &NodeCore, app: &App, commands: usize) -> Result<usize> {
-    if node.local_status(app).await?.next_timer_ms.is_none_or(|at_ms| at_ms > clocks::wall_ms(node)) {
+    if node
+        .local_status(app)
+        .await?
+        .next_timer_ms
+        .is_none_or(|at_ms| at_ms > clocks::app_time_ms(node, app, clocks::wall_ms(node)))
+    {
         return Ok(0);
     }
     let command = KvCommand::AppFire { stamp: Stamp::default(), app: app.name.clone() }.encode();

@@ -52,6 +52,7 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
 
     node.spawn(membership::watch(weak(), election_timeout));
     node.spawn(standing.run(node));
+    node.spawn(crate::lifecycle::guest::watch_runtime(weak()));
     node.spawn(availability::monitor(weak()));
     node.spawn(membership::priority::watch(weak()));
     node.spawn(quota::watch_own(weak()));

@@ -5,14 +5,14 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use d_engine_api::{Reply, Result};
-use d_engine_kv::app::Work;
+use d_engine_kv::app::{Task, Work};
 use tokio::sync::oneshot;
 
 use super::sandbox::{CHECK_INTERVAL, Inside};
 use crate::transport::Attempt;
 use crate::util::sync::{lock, unpoisoned};
 
-const BATCH_MAX: usize = 512;
+pub(crate) const BATCH_MAX: usize = 512;
 /// With this many entries in flight, the executor waits up to [`LINGER`] for more jobs. Waking it for each would cost more than
 /// a typical command does.
 const LINGER_FROM: usize = 2;
@@ -50,6 +50,11 @@ impl Jobs {
             _ if state.is_closed => return,
             // It must precede its own retries.
             Some(_) => state.waiting.push_front(job),
+            // Only one at a time is queued, so the timers cannot starve the calls either.
+            None if matches!(job.0.task, Task::Tidy) => {
+                let at = state.waiting.iter().take_while(|(work, _)| work.abandoned.is_some()).count();
+                state.waiting.insert(at, job);
+            }
             None => state.waiting.push_back(job),
         }
         if std::mem::take(&mut state.is_idle) {
@@ -59,16 +64,16 @@ impl Jobs {
     }
 
     /// Waits for the next batch. Returns `None` once the thread has been abandoned.
-    pub(crate) fn take(&self, thread: &Inside) -> Option<Vec<Job>> {
+    pub(crate) fn take(&self, count_max: usize, thread: &Inside) -> Option<Vec<Job>> {
         let mut state = lock(&self.state);
         while state.waiting.is_empty() && !thread.is_abandoned() {
             state.is_idle = true;
             state = unpoisoned(self.changed.wait(state));
         }
-        if state.entries_in_flight >= LINGER_FROM && state.waiting.len() < BATCH_MAX {
+        if state.entries_in_flight >= LINGER_FROM && state.waiting.len() < count_max {
             state = unpoisoned(self.changed.wait_timeout(state, LINGER)).0;
         }
-        let count = state.waiting.len().min(BATCH_MAX);
+        let count = state.waiting.len().min(count_max);
         (!thread.is_abandoned()).then(|| state.waiting.drain(..count).filter(is_wanted).collect())
     }
 

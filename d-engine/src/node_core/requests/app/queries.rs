@@ -19,6 +19,9 @@ use crate::util::sync::{lock, unpoisoned};
 /// There is one thread for each CPU, within these bounds.
 const THREADS: (usize, usize) = (4, 16);
 
+/// A query that overruns its own time is abandoned within this time after its deadline, and reported as such.
+const STORE_GRACE: Duration = Duration::from_millis(250);
+
 /// `None` during a migration.
 type Answer = Result<Option<(KvAnswer, LogId)>>;
 
@@ -73,7 +76,16 @@ impl Queries {
             let _ = late.responder.send(Err(ClientError::Busy));
         }
         let State { threads, abandoned, .. } = &mut *state;
-        threads.retain(|(sandbox, _)| !sandbox.has_exited());
+        threads.retain(|(sandbox, running)| {
+            let (has_exited, mut running) = (sandbox.has_exited(), lock(running));
+            if let Some(late) =
+                running.take_if(|query| sandbox.is_waiting && query.deadline + STORE_GRACE <= Instant::now())
+            {
+                let _ = late.responder.send(Err(ClientError::unavailable("the store did not respond in time")));
+            }
+            running.take_if(|_| has_exited);
+            !has_exited
+        });
         for (sandbox, running) in threads.extract_if(.., |(sandbox, _)| sandbox.overran(limit).is_some()) {
             abandoned.push(sandbox);
             let Some(Query { bytes, responder, .. }) = lock(&running).take() else { continue };

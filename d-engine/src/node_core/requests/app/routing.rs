@@ -186,7 +186,7 @@ impl NodeCore {
             None => before(deadline, || clocks::agree_on_time(self, app)).await?,
         };
         let (key, counter) = &app.seeds;
-        Ok(Stamp::new(time_ms, key.hash_one(counter.fetch_add(1, Ordering::Relaxed))))
+        Ok(Stamp::new(clocks::app_time_ms(self, app, time_ms), key.hash_one(counter.fetch_add(1, Ordering::Relaxed))))
     }
 
     /// Returns the decoded query if it must go through [`ask_app`](NodeCore::ask_app).

@@ -5,12 +5,15 @@ use std::sync::{Arc, OnceLock};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
+use d_engine_kv::app::Supervision;
+
+use crate::host::memory;
 use crate::util::os::set_priority;
 
 /// The interval at which the owner of a [`Sandbox`] calls [`overran`](Sandbox::overran).
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// Only the pages that are used take memory.
-const STACK_BYTES: usize = 64 << 20;
+/// What a call to a slow store counts against the time limit, so that an endless loop of reads still ends.
+const STORE_CALL: Duration = Duration::from_micros(200);
 const ABANDONED_MAX: usize = 8;
 const LOWEST_PRIORITY: i32 = 19;
 
@@ -20,6 +23,9 @@ pub(crate) struct Sandbox {
     thread: JoinHandle<()>,
     /// The ticket at the last check, the time of that check, and how long the ticket has been running.
     seen: (u64, Instant, Duration),
+    store_calls: u64,
+    /// The thread has mostly waited for the store between the last two checks.
+    pub(crate) is_waiting: bool,
 }
 
 /// The thread's end.
@@ -28,6 +34,7 @@ pub(crate) struct Inside {
     pub(crate) is_abandoned: Arc<AtomicBool>,
     /// The ticket of the code that is running, or 0.
     ticket: AtomicU64,
+    supervision: Arc<Supervision>,
     thread_id: OnceLock<Option<i32>>,
 }
 
@@ -35,20 +42,27 @@ impl Sandbox {
     pub(crate) fn spawn(name: String, run: impl FnOnce(Arc<Inside>) + Send + 'static) -> Result<Self, String> {
         let inside = Arc::new(Inside::default());
         let (theirs, runtime) = (Arc::clone(&inside), tokio::runtime::Handle::try_current().ok());
-        let thread = Builder::new().name(name).stack_size(STACK_BYTES).spawn(move || {
+        let stack_bytes = memory::application_stack_bytes();
+        let thread = Builder::new().name(name).stack_size(stack_bytes).spawn(move || {
+            Arc::clone(&theirs.supervision).attach(stack_bytes);
             let _within = runtime.as_ref().map(tokio::runtime::Handle::enter);
             theirs.thread_id.get_or_init(thread_id);
             run(theirs);
         });
         let thread = thread.map_err(|error| format!("cannot start a thread for the application: {error}"))?;
-        Ok(Self { inside, thread, seen: (0, Instant::now(), Duration::ZERO) })
+        Ok(Self { inside, thread, seen: (0, Instant::now(), Duration::ZERO), store_calls: 0, is_waiting: false })
     }
 
     /// Abandons the thread if one call has run for `limit`, and returns that call's ticket. Time in which the whole process was
-    /// frozen does not count.
+    /// frozen, or the thread waited for the store, does not count.
     pub(crate) fn overran(&mut self, limit: Duration) -> Option<u64> {
         let (ticket, (before, checked, ran)) = (self.inside.ticket.load(Ordering::Acquire), self.seen);
-        let ran = if ticket == before { ran + checked.elapsed().min(2 * CHECK_INTERVAL) } else { Duration::ZERO };
+        let (count, elapsed) =
+            (self.inside.supervision.store_calls.load(Ordering::Relaxed), checked.elapsed().min(2 * CHECK_INTERVAL));
+        let calls = u32::try_from((count - std::mem::replace(&mut self.store_calls, count)) / 2).unwrap_or(u32::MAX);
+        self.is_waiting = count % 2 == 1 && STORE_CALL * calls < elapsed / 2;
+        let own = if self.is_waiting { STORE_CALL * calls } else { elapsed };
+        let ran = if ticket == before { ran + own } else { Duration::ZERO };
         self.seen = (ticket, Instant::now(), ran);
         if ticket == 0 || ran < limit {
             return None;
@@ -60,7 +74,7 @@ impl Sandbox {
     }
 
     pub(crate) fn has_exited(&self) -> bool {
-        self.thread.is_finished()
+        self.thread.is_finished() || self.inside.supervision.is_halted.load(Ordering::Acquire)
     }
 
     pub(crate) fn abandon(&self) {

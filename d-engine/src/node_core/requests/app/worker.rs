@@ -12,7 +12,7 @@ use d_engine_core::{Error, KvOutcome, LogId};
 use d_engine_kv::app::{Executor, Limits, Runtime, Task, Work};
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::jobs::{InFlight, Job, Jobs, Responder};
+use super::jobs::{BATCH_MAX, InFlight, Job, Jobs, Responder};
 use super::sandbox::Inside;
 use crate::event_loop::{Applied, NotAccepted, ReplyReceiver};
 use crate::node_core::NodeCore;
@@ -22,6 +22,10 @@ use crate::util::sync::lock;
 /// An entry is proposed once its steps are this large, or have taken this long.
 const ENTRY_BYTES: usize = 128 << 10;
 const ENTRY_TIME: Duration = Duration::from_millis(5);
+/// The time for the timers of one batch, and for its calls.
+const TURN: Duration = Duration::from_millis(50);
+/// The reserve ends at this multiple of the quota, or earlier if memory or disk space is short.
+const RESERVE_FACTOR: u64 = 4;
 /// Small commands can have large effects, so admission alone does not bound the entries.
 const BYTES_IN_FLIGHT_MAX: usize = 8 << 20;
 
@@ -69,12 +73,14 @@ struct Chain {
     executor: Executor,
     /// Set once an entry may not have been applied.
     is_broken: Arc<AtomicBool>,
+    /// How many jobs are expected to fit in a [`TURN`].
+    jobs_max: usize,
 }
 
 impl Worker {
     pub(crate) fn serve(self, thread: &Inside) {
         let mut chain: Option<Chain> = None;
-        while let Some(jobs) = self.jobs.take(thread) {
+        while let Some(jobs) = self.jobs.take(chain.as_ref().map_or(BATCH_MAX, |chain| chain.jobs_max), thread) {
             let (batch, responders) = jobs.into_iter().unzip();
             lock(&self.desk).responders = responders;
             let intact = chain.filter(|chain| !chain.is_broken.load(Ordering::Acquire));
@@ -96,7 +102,7 @@ impl Worker {
         let mut executor =
             Executor::new(&self.runtime, RandomState::new().hash_one(self.term), Arc::clone(&thread.is_abandoned))?;
         executor.pardon(self.processes.0, &self.processes.1);
-        Ok(Chain { executor, is_broken: Arc::default() })
+        Ok(Chain { executor, is_broken: Arc::default(), jobs_max: BATCH_MAX })
     }
 
     /// Runs a batch, and returns the chain unless it has ended.
@@ -111,37 +117,50 @@ impl Worker {
             batch.splice(at..at, timers);
         }
         chain.executor.begin(&mut batch, || self.node.upgrade().map_or(Limits::NONE, |node| node.app_limits()))?;
+        chain.executor.set_reserve(self.node.upgrade().map_or(0, |node| node.app_reserve_bytes()));
         let batch = Arc::new(batch);
         let tickets = {
             let mut desk = lock(&self.desk);
             desk.batch = Arc::clone(&batch);
             desk.tickets
         };
-        let mut next = 0;
+        let (mut next, mut on_timers, mut on_calls, mut calls) = (0, Duration::ZERO, Duration::ZERO, 0);
         while next < batch.len() {
             let (len, is_announced) = chain.executor.begin_group(&batch[next..], Instant::now() < self.wary_until);
             if is_announced {
                 self.propose(&mut chain, next..next, thread);
                 self.jobs.wait_for_room(0, thread);
             }
-            let (end, mut first, mut since) = (next + len, next, Instant::now());
+            let (end, mut first, mut since, mut ran_for) = (next + len, next, Instant::now(), Duration::ZERO);
             while next < end {
                 if chain.is_broken.load(Ordering::Acquire) || thread.is_abandoned() {
                     return Ok(None);
                 }
                 let work = &batch[next];
                 next += 1;
-                let Some(ran) = thread.run(tickets + next as u64, || chain.executor.run(work)) else { return Ok(None) };
-                ran?;
+                let is_timer = matches!(work.task, Task::Fire(_)) && work.abandoned.is_none();
+                if is_timer && on_timers >= TURN {
+                    chain.executor.skip_timer();
+                } else {
+                    let Some(ran) = thread.run(tickets + next as u64, || chain.executor.run(work)) else {
+                        return Ok(None);
+                    };
+                    ran?;
+                }
+                let took = since.elapsed().saturating_sub(ran_for);
+                *(if is_timer { &mut on_timers } else { &mut on_calls }) += took;
+                (ran_for, calls) = (ran_for + took, calls + u128::from(!is_timer));
                 if next == end {
                     chain.executor.end_group();
-                } else if chain.executor.unsealed_bytes() < ENTRY_BYTES && since.elapsed() < ENTRY_TIME {
+                } else if chain.executor.unsealed_bytes() < ENTRY_BYTES && ran_for < ENTRY_TIME {
                     continue;
                 }
                 self.propose(&mut chain, first..next, thread);
-                (first, since) = (next, Instant::now());
+                (first, since, ran_for) = (next, Instant::now(), Duration::ZERO);
             }
         }
+        // One place is for the timers.
+        chain.jobs_max = (TURN.as_nanos() * calls / on_calls.as_nanos().max(1)).clamp(2, BATCH_MAX as u128) as usize;
         Ok(Some(chain))
     }
 
@@ -229,6 +248,11 @@ impl NodeCore {
     /// How many bytes of effects may be in flight. The rest of what consensus accepts is left to key-value writes.
     pub(crate) fn app_window_bytes(&self) -> usize {
         BYTES_IN_FLIGHT_MAX.min(self.config.raft.max_unapplied_bytes / 4)
+    }
+
+    fn app_reserve_bytes(&self) -> u64 {
+        let quota = self.quota().filter(|quota| !quota.is_memory_short && !self.view.space.is_short());
+        quota.map_or(0, |quota| quota.max_bytes.saturating_mul(RESERVE_FACTOR).saturating_sub(quota.data_bytes))
     }
 
     fn app_limits(&self) -> Limits {

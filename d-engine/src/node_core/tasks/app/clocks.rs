@@ -29,6 +29,8 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) struct Clocks {
     known: RwLock<Known>,
     measuring: Shared,
+    /// The application's time when it was found to be far ahead, and this node's monotonic time then.
+    ahead: RwLock<(u64, Duration)>,
 }
 
 #[derive(Default)]
@@ -107,6 +109,21 @@ async fn measure_clocks(core: &NodeCore, app: &App, is_urgent: bool) {
             return;
         }
     }
+}
+
+/// Returns the time for the application's commands and timers. If a wrong clock has moved that far beyond `wall_ms`, it continues at
+/// 90% of the normal speed until the wall clock has caught up.
+pub(crate) fn app_time_ms(core: &NodeCore, app: &App, wall_ms: u64) -> u64 {
+    let applied_ms = app.threads.as_ref().map_or(0, |threads| threads.runtime.time_ms());
+    if applied_ms <= wall_ms + SKEW_MAX_MS {
+        return wall_ms;
+    }
+    let (now, mut ahead) = (core.clock.now(), write_lock(&app.clocks.ahead));
+    let time_ms = ahead.0 + milliseconds(now.saturating_sub(ahead.1)) * 9 / 10;
+    if time_ms < applied_ms {
+        *ahead = (applied_ms, now);
+    }
+    time_ms.max(applied_ms)
 }
 
 fn skew_ms(own: u64, theirs: u64) -> u64 {

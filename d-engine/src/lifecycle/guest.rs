@@ -1,0 +1,79 @@
+//! Protects a node from what its host program may do: change its directory, cancel a start, or end the runtime.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use d_engine_api::FailureKind;
+
+use crate::NodeConfig;
+use crate::node_core::{NodeCore, tasks::running};
+use crate::util::sync::lock;
+use crate::util::threads::BLOCKING_WORK;
+
+/// A runtime drops its tasks in any order, and one of them may own the node. That node then still stops cleanly.
+const DROP_GRACE: Duration = Duration::from_millis(200);
+
+static STARTS: Mutex<Vec<Start>> = Mutex::new(Vec::new());
+
+struct Start {
+    dir: PathBuf,
+    caller: Weak<()>,
+    blocking_work: Weak<()>,
+}
+
+/// Resolves every configured path against the present working directory.
+pub(crate) fn pin_paths(NodeConfig { node, tls, etcd, backup, .. }: &mut NodeConfig) {
+    let files = [
+        &mut node.identity_file,
+        &mut backup.key_file,
+        &mut tls.cert,
+        &mut tls.key,
+        &mut tls.ca,
+        &mut tls.client_ca,
+        &mut tls.crl,
+    ];
+    let of_etcd = [&mut etcd.cert_file, &mut etcd.key_file, &mut etcd.trusted_ca_file, &mut etcd.client_crl_file];
+    for path in files.into_iter().chain(of_etcd).flatten().chain([&mut node.data_dir]).filter(|path| path.is_relative())
+    {
+        // Opening the path reports a working directory that is gone.
+        *path = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
+    }
+}
+
+/// Runs `start` once the blocking work of cancelled starts on `dir` has ended, and has released its locks.
+pub(crate) async fn after_cancelled_starts<T>(dir: PathBuf, start: impl Future<Output = T>) -> T {
+    let is_left_over =
+        |it: &Start| it.dir == dir && it.caller.strong_count() == 0 && it.blocking_work.strong_count() > 0;
+    while lock(&STARTS).iter().any(is_left_over) {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    let (caller, work) = (Arc::new(()), Arc::new(()));
+    lock(&STARTS).retain(|it| it.blocking_work.strong_count() > 0);
+    lock(&STARTS).push(Start { dir, caller: Arc::downgrade(&caller), blocking_work: Arc::downgrade(&work) });
+    BLOCKING_WORK.scope(work, start).await
+}
+
+/// Returns a task that fails the node if the runtime drops it.
+pub(crate) fn watch_runtime(node: Weak<NodeCore>) -> impl Future<Output = ()> {
+    let canary = Canary(node);
+    async move {
+        let _canary = canary;
+        std::future::pending().await
+    }
+}
+
+struct Canary(Weak<NodeCore>);
+
+impl Drop for Canary {
+    fn drop(&mut self) {
+        let node = std::mem::take(&mut self.0);
+        if running(&node).is_some() {
+            let _ = std::thread::Builder::new().spawn(move || {
+                std::thread::sleep(DROP_GRACE);
+                let why = "the tokio runtime that started this node has ended; keep it running for as long as the node";
+                running(&node).inspect(|node| node.events.report_failure(FailureKind::Other, why.to_owned()));
+            });
+        }
+    }
+}
