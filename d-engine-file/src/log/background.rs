@@ -36,6 +36,11 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// large write.
 const LARGE: u64 = 512 << 10;
 
+/// A removed segment is freed in steps of this size, with [`FREE_PAUSE`] between them. On a file system that discards freed
+/// blocks, freeing a whole segment at once stalls every fsync for hundreds of milliseconds.
+const FREE_STEP: u64 = 4 << 20;
+const FREE_PAUSE: Duration = Duration::from_millis(5);
+
 /// The handle to the thread.
 #[derive(Debug)]
 pub(crate) struct Background {
@@ -262,6 +267,15 @@ impl State {
     }
 }
 
+/// Returns the segment if more of it is left to free. A file that a reader still holds is freed when the reader closes it.
+fn free_one_step(mut segment: Segment) -> Option<Segment> {
+    let has_more = Arc::get_mut(&mut segment.file)?.free_tail(FREE_STEP).unwrap_or(false);
+    has_more.then(|| {
+        std::thread::sleep(FREE_PAUSE);
+        segment
+    })
+}
+
 fn run(files: &LogFiles, requests: &Requests) {
     let _ended = Ended(requests);
     let mut partial: Option<Prepared> = None;
@@ -282,10 +296,15 @@ fn run(files: &LogFiles, requests: &Requests) {
         // Release these first, because a new segment may need their space.
         let has_unused = !state.discarded.is_empty() || !state.removed.is_empty();
         if has_unused && !can_help {
-            let unused = (std::mem::take(&mut state.discarded), state.removed.pop_front());
+            let (discarded, removed) = (std::mem::take(&mut state.discarded), state.removed.pop_front());
+            let has_time = !state.urgent && !state.stalled && !state.save_now;
             drop(state);
-            drop(unused);
+            drop(discarded);
+            let unfinished = removed.filter(|_| has_time).and_then(free_one_step);
             state = lock(&requests.state);
+            if let Some(segment) = unfinished {
+                state.removed.push_front(segment);
+            }
             continue;
         }
         let length = partial.as_ref().map_or(0, |prepared| prepared.length);

@@ -55,6 +55,12 @@ pub trait VfsFile: Debug + Send + Sync {
         Ok(false)
     }
 
+    /// Frees the last `bytes` of a file that [is removed](VfsFile::is_removed), and returns whether more is left to free.
+    /// A file that still has a name, such as a hard link, is left unchanged.
+    fn free_tail(&self, _bytes: u64) -> io::Result<bool> {
+        Ok(false)
+    }
+
     /// Whether the file has no bytes.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)

@@ -131,6 +131,15 @@ impl VfsFile for OsFile {
     fn is_removed(&self) -> io::Result<bool> {
         Ok(self.has_links && links(&self.file.metadata()?) == 0)
     }
+
+    fn free_tail(&self, bytes: u64) -> io::Result<bool> {
+        if !self.is_removed()? {
+            return Ok(false);
+        }
+        let left = self.len()?.saturating_sub(bytes);
+        self.file.set_len(left)?;
+        Ok(left > 0)
+    }
 }
 
 #[derive(Debug)]
@@ -205,5 +214,21 @@ mod tests {
         assert!(!file.is_removed().unwrap());
         OsDisk.remove(&path).unwrap();
         assert!(file.is_removed().unwrap());
+    }
+
+    #[test]
+    fn only_a_file_without_any_name_is_freed() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, link) = (dir.path().join("f"), dir.path().join("link"));
+        let file = OsDisk.create(&path).unwrap();
+        file.write_all_at(b"12345", 0).unwrap();
+        std::fs::hard_link(&path, &link).unwrap();
+        OsDisk.remove(&path).unwrap();
+        assert!(!file.free_tail(3).unwrap());
+        assert_eq!(std::fs::read(&link).unwrap(), b"12345");
+
+        OsDisk.remove(&link).unwrap();
+        assert_eq!((file.free_tail(3).unwrap(), file.len().unwrap()), (true, 2));
+        assert_eq!((file.free_tail(3).unwrap(), file.len().unwrap()), (false, 0));
     }
 }
