@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 ///
 /// A session lasts until you call [`close`](Session::close), or until the store has too many sessions and evicts the
 /// least recently used one. After that, its writes return `Rejected` with `SessionExpired`. Dropping a session does not
-/// close it.
+/// close it. A cluster that runs an application also closes idle sessions whose results exceed its `Retention`.
 #[derive(Clone, Debug)]
 pub struct Session {
     key_value: KeyValue,

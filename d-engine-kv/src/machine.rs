@@ -705,11 +705,12 @@ impl StateMachine for KvStateMachine {
         let keys_of = |id: u64| live.tables.leases.get(id).map_or(0, |lease| lease.keys);
         let mut clock = self.clock();
         let history = clock.history.due(now);
-        let kept = self.handler.as_ref().map_or(crate::app::Retention::DEFAULT, |handler| handler.retention());
+        let kept = self.handler.as_ref().map(|handler| handler.retention());
         // Like the history, results get only the room that the quota leaves.
-        let (bytes_max, applied) =
-            (kept.result_bytes.min(self.history_bytes_max.load(Ordering::Relaxed)), self.book.now().last_applied.index);
-        let closed = clock.sessions.due((now, applied), &live.tables.sessions, kept.results, bytes_max);
+        let (room, at) = (self.history_bytes_max.load(Ordering::Relaxed), (now, self.book.now().last_applied.index));
+        let closed = kept.map_or_else(Vec::new, |it| {
+            clock.sessions.due(at, &live.tables.sessions, it.results, it.result_bytes.min(room))
+        });
         clock.leases.due(now, &keys_of).iter().chain(&history).chain(&closed).map(KvCommand::encode).collect()
     }
 

@@ -23,8 +23,8 @@ use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse
 
 /// Between two progress notifications to a quiet watch; what Kubernetes asks of etcd.
 const NOTIFY_INTERVAL: Duration = Duration::from_secs(5);
-/// The longest pause between two new watches that share one round trip to the leader.
-const BURST_GAP_MAX: Duration = Duration::from_millis(5);
+/// The longest time for which new watches share one round trip to the leader.
+const BURST_GAP_MAX: Duration = Duration::from_millis(10);
 /// The id of a response that is about no single watch.
 const NO_WATCH: i64 = -1;
 
@@ -63,7 +63,7 @@ struct Watches {
     barrier: Option<Barrier>,
     /// A small part of the shortest round trip to the leader. The client cannot have made a write within it.
     burst_gap: Duration,
-    /// Until then, a new watch relies on the round trip of the previous one.
+    /// Until then, a new watch relies on the last round trip.
     burst_until: Option<Instant>,
     /// The responses of one step.
     outbox: VecDeque<WatchReply>,
@@ -99,11 +99,7 @@ impl Watches {
                 Some(id) = self.woken.recv() => self.forward(id)?,
                 _ = self.ticks.tick() => self.tick().await?,
                 Some(request) = self.requests.next(), if self.barrier.is_none() => match request?.request_union {
-                    Some(RequestUnion::CreateRequest(request)) => {
-                        let is_current = request.start_revision == 0;
-                        self.create(request).await?;
-                        self.burst_until = is_current.then(|| Instant::now() + self.burst_gap);
-                    }
+                    Some(RequestUnion::CreateRequest(request)) => self.create(request).await?,
                     Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id).await?,
                     Some(RequestUnion::ProgressRequest(_)) => self.request_progress().await?,
                     None => {}
@@ -118,7 +114,8 @@ impl Watches {
             let started = Instant::now();
             if self.burst_until.is_none_or(|until| started > until) {
                 self.call.maybe_catch_up().await;
-                self.burst_gap = self.burst_gap.min(started.elapsed() / 8);
+                self.burst_gap = self.burst_gap.min(started.elapsed() / 4);
+                self.burst_until = Some(Instant::now() + self.burst_gap);
             }
             if self.call.has_leader() && self.call.node.readiness().is_err() {
                 // This node has stalled. The client would resume on another node from its stale revision.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use d_engine_core::sync::{read_lock, write_lock};
 use d_engine_core::{Direction, Error, KvStore, KvView, Result};
 
-use super::supervision::in_store;
+use super::supervision::{in_store, must_outwait};
 use super::view::Rows as _;
 use crate::scan::Present;
 
@@ -40,10 +40,19 @@ impl LiveStore {
         write_lock(&self.0).take();
     }
 
-    pub(super) fn read<T>(&self, read: impl FnOnce(&dyn KvView) -> Result<T>) -> Result<T> {
-        let store = read_lock(&self.0);
-        let store = store.as_deref().ok_or_else(|| Error::backend("the state machine has been closed"))?;
-        in_store(|| read(&Present(store)))
+    pub(super) fn read<T>(&self, read: impl Fn(&dyn KvView) -> Result<T>) -> Result<T> {
+        let attempt = || {
+            let store = read_lock(&self.0);
+            read(&Present(store.as_deref().ok_or_else(|| Error::backend("the state machine has been closed"))?))
+        };
+        in_store(|| {
+            loop {
+                match attempt() {
+                    Err(error) if must_outwait(&error) => std::thread::sleep(std::time::Duration::from_millis(50)),
+                    found => return found,
+                }
+            }
+        })
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {

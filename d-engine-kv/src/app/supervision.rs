@@ -57,6 +57,11 @@ pub(super) fn halt_application() {
     }
 }
 
+/// Whether a read must wait for a store that is away, because failing it would cost the thread.
+pub(super) fn must_outwait(error: &d_engine_core::Error) -> bool {
+    !cfg!(panic = "unwind") && error.is_unavailable() && is_in_application()
+}
+
 pub(super) fn in_store<T>(call: impl FnOnce() -> T) -> T {
     struct Leave;
     impl Drop for Leave {
@@ -73,8 +78,9 @@ fn count_store_call() {
     SUPERVISION.with(|own| own.get().map(|it| it.store_calls.fetch_add(1, Ordering::Relaxed)));
 }
 
+/// Without unwinding, each such call would leave a full stack behind.
 pub(super) fn is_stack_short() -> bool {
-    stack_address() < STACK_FLOOR.get()
+    cfg!(panic = "unwind") && stack_address() < STACK_FLOOR.get()
 }
 
 fn stack_address() -> usize {

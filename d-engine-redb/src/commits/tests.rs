@@ -95,3 +95,19 @@ fn writes_are_spread_over_the_expected_duration_of_a_commit() {
     assert_eq!([0.1, 0.5, 1.0].map(hours), [0, 10, 30]);
     assert_eq!((state.delay(2.0), State::default().delay(2.0)), (Some(Duration::MAX), None));
 }
+
+#[test]
+fn scans_across_buffered_deletions_start_a_commit() {
+    let dir = tempfile::tempdir().unwrap();
+    let (commits, mut batch) = (open(&dir, 1 << 20), WriteBatch::new());
+    (0..1_000).for_each(|key| batch.delete(key.to_string()));
+    commits.write(batch).unwrap();
+    for (scans, completed) in [(10, 0), (100, 1)] {
+        (0..scans).for_each(|_| {
+            assert_eq!(View::of(commits.current()).scan(KeyRange::ALL, 1, Direction::Forward).unwrap(), [])
+        });
+        commits.relieve_scans();
+        commits.join();
+        assert_eq!(commits.writer().unwrap().state.completed, completed);
+    }
+}

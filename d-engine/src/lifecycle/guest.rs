@@ -33,6 +33,11 @@ pub(crate) fn pin_paths(NodeConfig { node, tls, etcd, backup, .. }: &mut NodeCon
         &mut tls.client_ca,
         &mut tls.crl,
     ];
+    if let Some(url) = backup.url.as_mut().filter(|url| url.starts_with('.'))
+        && let Some(path) = std::path::absolute(&url).ok().and_then(|path| path.into_os_string().into_string().ok())
+    {
+        *url = path;
+    }
     let of_etcd = [&mut etcd.cert_file, &mut etcd.key_file, &mut etcd.trusted_ca_file, &mut etcd.client_crl_file];
     for path in files.into_iter().chain(of_etcd).flatten().chain([&mut node.data_dir]).filter(|path| path.is_relative())
     {

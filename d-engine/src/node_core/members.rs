@@ -94,10 +94,12 @@ impl Members {
     /// more recent one.
     pub(crate) fn tightest_quota(&self, own: Option<Quota>, data_bytes: Option<u64>) -> Option<Quota> {
         let table = lock(&self.0);
+        let data_bytes =
+            data_bytes.or_else(|| table.values().filter_map(|it| Some(it.recent()?.quota?.data_bytes)).max());
         let others = table.values().filter(|known| known.is_voter).filter_map(|known| {
             let mut quota = known.recent().and_then(|report| report.quota).unwrap_or_default();
             (quota.node, quota.max_bytes) = (known.facts.node, known.facts.quota_bytes?);
-            quota.data_bytes = data_bytes.unwrap_or(quota.data_bytes);
+            quota.data_bytes = data_bytes.unwrap_or(0);
             Some(quota)
         });
         own.into_iter()
@@ -126,7 +128,7 @@ impl Members {
             }
             for other in about.filter(|_| report.is_none()) {
                 facts.store_limits = facts.store_limits.and(other.store_limits);
-                facts.quota_bytes = facts.quota_bytes.or(other.quota_bytes);
+                facts.quota_bytes = facts.quota_bytes.into_iter().chain(other.quota_bytes).min();
             }
         }
     }

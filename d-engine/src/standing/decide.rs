@@ -76,7 +76,9 @@ pub(super) struct Memory {
 }
 
 pub(super) fn decide<'a>(me: &Me<'_>, seen: &'a Survey, memory: &mut Memory, now: Duration) -> Decision<'a> {
-    let is_unlisted = seen.leader_of(me.status.cluster).is_some_and(|leader| me.namesake_in(leader.status()).is_none());
+    let is_unlisted = seen
+        .leader_of(me.status.cluster)
+        .map_or(matches!(memory.standing, Standing::Removed(_)), |leader| me.namesake_in(leader.status()).is_none());
     let decision = match me.phase {
         Phase::Starting { is_durable, has_listened } => empty::start(me, seen, memory, is_durable, has_listened),
         Phase::Running { .. } if me.status.cluster == 0 => empty::join(me, seen, memory, now),

@@ -132,7 +132,7 @@ impl Others {
         }
         loop {
             let members = seen.responses.iter().flat_map(|other| &other.status().members);
-            let members = members.filter(|member| asks_itself || !is_this_node(&self.config, member));
+            let members = members.filter(|member| asks_itself || !self.config.advertises(&member.address));
             self.add(members.map(|member| member.address.clone()).collect::<Vec<_>>());
             let asked = std::mem::replace(&mut seen.addresses, self.addresses());
             if asked == seen.addresses || seen.is_in_process {
@@ -175,9 +175,11 @@ impl Survey {
         self.of(cluster).filter(|other| other.status().is_leader()).max_by_key(|other| other.status().term)
     }
 
-    /// The leader, or else the member with the most recent membership. A leader of an earlier term than another member's is deposed.
+    /// The leader, or else the member with the most recent membership. A leader of an earlier term than another member follows is deposed.
     pub(super) fn best_of(&self, cluster: u128) -> Option<&Other> {
-        let rank = |status: &NodeStatus| (!status.members.is_empty(), status.term, status.is_leader(), status.last);
+        let rank = |status: &NodeStatus| {
+            (!status.members.is_empty(), status.leader.is_some(), status.term, status.is_leader(), status.last)
+        };
         self.of(cluster).max_by_key(|other| rank(other.status()))
     }
 

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, SystemTime};
 
+use d_engine::access::AccessToken;
 use d_engine::app::{App, Context, Handle, Progress, Retention, Table, View};
 use d_engine::cluster::{BootClock, Clock};
-use d_engine::{AccessToken, Client, ClientError, Node, NodeConfig, Reason, Watch};
+use d_engine::{Client, ClientError, Node, NodeConfig, Reason, Watch};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 

@@ -10,8 +10,8 @@ use d_engine::{Client, ClientError, ClientOptions, KeyValue, KvStateMachine, Loc
 use futures_util::future::join_all;
 
 use crate::support::{
-    WITHIN, builder, eventually, founder_in_process, in_memory, in_process, make_leader, ready, shut_down,
-    stable_leader, until,
+    OverTcp, WITHIN, builder, eventually, founder_in_process, in_memory, in_process, make_leader, on_files, ready,
+    shut_down, stable_leader, until,
 };
 
 const QUOTA: u64 = 2 << 20;
@@ -199,7 +199,7 @@ async fn a_leader_with_data_on_disk_enforces_the_quota_of_a_voter_with_data_in_m
     if !leader.is_leader() {
         make_leader(&follower, 1).await;
     }
-    // The leader has no quota of its own, and asks for the other one only after the first large write.
+    // The leader has no quota of its own, and the other one holds no data yet.
     assert_eq!(leader.quota(), None);
     let value = vec![0; QUOTA as usize / 2];
     leader.txn(Txn::new().then_put("a", value.clone()).then_put("b", value)).await.unwrap();
@@ -214,4 +214,18 @@ async fn a_leader_with_data_on_disk_enforces_the_quota_of_a_voter_with_data_in_m
 #[cfg(feature = "sled")]
 fn on_disk(directory: &std::path::Path) -> Arc<KvStateMachine> {
     Arc::new(KvStateMachine::new(d_engine::sled::SledKvStore::open(directory).unwrap()).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_quota_of_a_voter_that_is_down_survives_restarts_and_is_passed_on() {
+    let cluster = OverTcp::new(3);
+    let start = async |config| ready(on_files(config).await).await;
+    let nodes = join_all([cluster.founder(1), cluster.founder(2), with_quota(cluster.founder(3))].map(&start)).await;
+    let file = |id| cluster.directory(id).join("MEMBER_QUOTAS");
+    until("the quota is stored", || std::fs::read_to_string(file(1)).is_ok_and(|it| it.contains("\n3 "))).await;
+    shut_down(nodes).await;
+    drop(std::fs::remove_file(file(2)));
+    let nodes = join_all([cluster.founder(1), cluster.founder(2)].map(&start)).await;
+    until("both apply it", || nodes.iter().all(|node| node.quota().is_some_and(|it| it.node == 3))).await;
+    shut_down(nodes).await;
 }

@@ -22,7 +22,7 @@ use d_engine_core::{Error, KvCommand, Result};
 use super::context::{Context, Effects};
 use super::effects::{self, Verdict};
 use super::runtime::Runtime;
-use super::view::{View, Writes};
+use super::view::{View, Writes, is_row_key};
 use super::{Failure, Handler, Progress, check_command, contain, edits};
 use crate::installed::Installed;
 use in_flight::InFlight;
@@ -141,9 +141,9 @@ impl Executor {
         Ok(())
     }
 
-    /// Leaves a timer of the current batch for a later one.
-    pub fn skip_timer(&mut self) {
-        effects::encode_step(&mut self.steps, &self.app, None, Verdict::Retry, &Writes::new());
+    /// Leaves work of the current batch for a later one. Its outcome is `AppStale`.
+    pub fn skip(&mut self, work: &Work) {
+        effects::encode_step(&mut self.steps, &self.app, work.session, Verdict::Retry, &Writes::new());
     }
 
     /// Sets by how many bytes the data may grow, beyond the quota if need be, for work that must finish before the application can
@@ -182,10 +182,12 @@ impl Executor {
         if result.is_err() {
             effects = self.in_context(0, &call.caller, |_| Ok(()))?.1;
         }
+        let removes_row =
+            |(key, value): (&Vec<u8>, &Option<Bytes>)| value.is_none() && is_row_key(&key[self.app.keys.start.len()..]);
         let mut record = Writes::new();
         let expiry_ms = self.remember(call, &result, &mut record);
         if expiry_ms.is_some()
-            && !(effects.writes.values().any(Option::is_none) && self.quota.reserve(&record, &mut self.rows)?)
+            && !(effects.writes.iter().any(removes_row) && self.quota.reserve(&record, &mut self.rows)?)
         {
             effects.writes.append(&mut record);
         }

@@ -41,9 +41,10 @@ impl Executor {
 
     pub(super) fn expire_keys(&mut self, now_ms: u64) -> Step {
         let mut writes = Writes::new();
-        if let Some(first_ms) = self.app.next_expiry_ms.filter(|at_ms| *at_ms <= now_ms) {
-            let (view, start) = (self.view(), [EXPIRY, digits(first_ms).as_bytes()].concat());
-            let keys = view.scan(&start, Some(AFTER_EXPIRY), Direction::Forward, EXPIRED_PER_STEP + 1);
+        if self.app.next_expiry_ms.is_some_and(|at_ms| at_ms <= now_ms) {
+            // A leader of version 0.3.2 may have added keys that expire before `next_expiry_ms`.
+            let view = self.view();
+            let keys = view.scan(EXPIRY, Some(AFTER_EXPIRY), Direction::Forward, EXPIRED_PER_STEP + 1);
             let deadline = |(key, _): &(Bytes, Bytes)| parse_digits(&key[EXPIRY.len()..]);
             let expired = keys.partition_point(|row| deadline(row) <= Some(now_ms)).min(EXPIRED_PER_STEP);
             for (key, _) in &keys[..expired] {

@@ -89,7 +89,9 @@ impl NodeCore {
 
     /// Returns the quota that limits the cluster, as far as this node knows: one that is exceeded, or else the smallest.
     pub(crate) fn quota(&self) -> Option<Quota> {
-        self.members.tightest_quota(self.own_quota(), self.data_bytes())
+        // A node whose data is on disk cannot apply a quota before a voter has reported the size.
+        let data = self.data_bytes();
+        self.members.tightest_quota(self.own_quota(), data).filter(|quota| data.is_some() || quota.data_bytes > 0)
     }
 
     /// Returns `None` if this node has no quota, or does not keep key-value data in memory.
@@ -151,7 +153,7 @@ impl NodeCore {
     pub(crate) fn depends_on_peer_quotas(&self) -> bool {
         self.quotas.proposed.load(Ordering::Relaxed) >= SMALL_BYTES
             && self.data_bytes().is_none()
-            && self.quota().is_some()
+            && self.members.tightest_quota(None, None).is_some()
     }
 }
 

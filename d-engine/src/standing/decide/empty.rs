@@ -128,7 +128,8 @@ pub(super) fn join<'a>(me: &Me<'_>, seen: &'a Survey, memory: &mut Memory, now: 
         }
         // With a misspelled address, an emptied member would be added a second time.
         _ => misspelling(me, seen, &theirs.members).map(wait).unwrap_or_else(|| {
-            let (address, promote) = (config.advertised(), !config.cluster.learner && !is_marked);
+            let (address, promote) =
+                (config.advertised(), !config.cluster.learner && !is_marked && !memory.has_requested_check);
             (Standing::Joining, Some(Action::Operate(source, Operation::AddLearner { node: id, address, promote })))
         }),
     }
@@ -198,9 +199,13 @@ fn find_cluster<'a>(me: &Me<'_>, seen: &'a Survey, memory: &Memory) -> Result<Op
         let cluster = other.status().cluster;
         let is_former = |it: &Marker| it.cluster == cluster || it.cluster == 0 && it.peers.contains(&other.address);
         let is_known = memory.cluster == Some(cluster) || me.marker.is_some_and(is_former);
+        // A host name may only look like this node's own.
+        let runs_elsewhere = |entry: &MemberStatus| {
+            seen.responses.iter().any(|it| it.address == entry.address && it.status().cluster == cluster)
+        };
+        let is_listed = me.entry_in(other.status()).is_some_and(|entry| !runs_elsewhere(entry));
         let is_configured = seen.is_in_process || me.layout.addresses().contains(&other.address);
-        me.expected
-            .map_or(is_known || is_configured || me.entry_in(other.status()).is_some(), |it| it.cluster == cluster)
+        me.expected.map_or(is_known || is_configured || is_listed, |it| it.cluster == cluster)
     };
     let sources = seen.responses.iter().filter(counts).filter_map(|other| seen.best_of(other.status().cluster));
     let Some(source) = sources.clone().max_by_key(|it| it.status().leader.is_some()) else { return Ok(None) };
@@ -260,10 +265,12 @@ fn without_cluster(me: &Me<'_>, seen: &Survey, memory: &Memory) -> Standing {
             let mut causes: Vec<_> = empty.chain(seen.failures.iter().cloned()).collect();
             causes.sort();
             causes.dedup();
-            causes.push(format!(
-                "start a member there{}",
-                if matches!(layout, Layout::Join(_)) { "" } else { &start_over }
-            ));
+            causes.extend(match layout {
+                Layout::Join(_) => {
+                    seen.responses.iter().all(|it| it.status().cluster != 0).then(|| "start a member there".to_owned())
+                }
+                _ => Some(format!("start a member there{start_over}")),
+            });
             wait(causes.join("; "))
         }
     }

@@ -24,6 +24,8 @@ const ENTRY_BYTES: usize = 128 << 10;
 const ENTRY_TIME: Duration = Duration::from_millis(5);
 /// The time for the timers of one batch, and for its calls.
 const TURN: Duration = Duration::from_millis(50);
+/// If the calls of a batch turn out to be this slow, the rest of them is submitted again.
+const CALLS_TIME_MAX: Duration = Duration::from_millis(500);
 /// The reserve ends at this multiple of the quota, or earlier if memory or disk space is short.
 const RESERVE_FACTOR: u64 = 4;
 /// Small commands can have large effects, so admission alone does not bound the entries.
@@ -139,17 +141,22 @@ impl Worker {
                 let work = &batch[next];
                 next += 1;
                 let is_timer = matches!(work.task, Task::Fire(_)) && work.abandoned.is_none();
-                if is_timer && on_timers >= TURN {
-                    chain.executor.skip_timer();
+                let is_call = matches!(work.task, Task::Call(_)) && work.abandoned.is_none();
+                // A suspect runs alone, and would be cleared if it were skipped.
+                if (is_timer && on_timers >= TURN || is_call && on_calls >= CALLS_TIME_MAX)
+                    && !(is_announced && len == 1)
+                {
+                    chain.executor.skip(work);
                 } else {
                     let Some(ran) = thread.run(tickets + next as u64, || chain.executor.run(work)) else {
                         return Ok(None);
                     };
                     ran?;
+                    calls += u128::from(!is_timer);
                 }
                 let took = since.elapsed().saturating_sub(ran_for);
                 *(if is_timer { &mut on_timers } else { &mut on_calls }) += took;
-                (ran_for, calls) = (ran_for + took, calls + u128::from(!is_timer));
+                ran_for += took;
                 if next == end {
                     chain.executor.end_group();
                 } else if chain.executor.unsealed_bytes() < ENTRY_BYTES && ran_for < ENTRY_TIME {

@@ -34,12 +34,13 @@ pub(crate) async fn watch(node: Weak<NodeCore>) {
             voters.map(|peer| peer.node).partition(|voter| failure_of(*voter) == Some(Some(FailureKind::DiskFull)));
         short.retain(|_| !has_quorum(&status.membership, |voter| voter == status.node || others.contains(&voter)));
         node.view.space.set_needed_voters(short);
-        let is_healthy = |voter: NodeId| others.contains(&voter) && failure_of(voter) == Some(None);
         if node.view.space.room().level != Level::Short || Instant::now() < transfer_at {
             continue;
         }
         // Equal disks run short together, so an older report proves nothing.
-        join_all(others.iter().map(|voter| members::fetch(&node, *voter))).await;
+        let reports = join_all(others.iter().map(|voter| members::fetch(&node, *voter))).await;
+        let is_healthy =
+            |voter: NodeId| reports.iter().flatten().any(|it| it.status.node == voter && it.failure_kind.is_none());
         let successor = members::successors(&node, &status).iter().map(|peer| peer.node).find(|to| is_healthy(*to));
         if let Some(to) = successor.filter(|_| has_quorum(&status.membership, is_healthy)) {
             tracing::warn!(node = node.id(), to, "transferring leadership, because this node's disk is nearly full");
