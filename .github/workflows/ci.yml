@@ -102,6 +102,7 @@ jobs:
           - { lane: accidents, steps: --only accidents-4 }
           - { lane: accidents, steps: --only accidents-5 }
           - { lane: accidents, steps: --only accidents-6 }
+          - { lane: accidents, steps: --only life }
     steps:
       - uses: actions/checkout@v4
         with:

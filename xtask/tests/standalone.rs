@@ -12,7 +12,7 @@ use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
 /// Lines of Rust in the template: a backend, its laws and its binary.
-const TEMPLATE_LINES_MAX: usize = 150;
+const TEMPLATE_LINES_MAX: usize = 160;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_path_buf()

@@ -6,6 +6,7 @@ mod client;
 mod job_queue;
 mod log;
 mod native;
+mod plot;
 mod queue;
 mod requests;
 mod results;
@@ -53,6 +54,9 @@ pub(crate) struct Backends {
     /// Also writes the figures of every round to this file, which is updated during the run
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
+    /// Also draws the CPU time of puts and gets into this SVG file
+    #[arg(long, value_name = "FILE")]
+    plot: Option<PathBuf>,
     #[command(flatten)]
     sizes: Sizes,
 }
@@ -84,7 +88,7 @@ enum Part {
     Queue,
     /// The native client, without history: puts and cached point reads
     Native,
-    /// The README's job queue, on three nodes in this process
+    /// A job queue, on three nodes in this process
     App,
     /// Each backend's own log, in this process, compared with the targets for a LogStore
     Log,
@@ -141,6 +145,10 @@ impl Backends {
     }
 
     fn save(&self, results: &Results) -> Result<()> {
+        if let Some(path) = &self.plot {
+            std::fs::write(path, plot::svg(results))
+                .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+        }
         let Some(path) = &self.json else { return Ok(()) };
         let mut json = results.json();
         json["sizes"] = serde_json::to_value(&self.sizes)?;

@@ -24,7 +24,7 @@ pub(crate) struct Cluster {
 impl Cluster {
     pub(crate) async fn start() -> Result<Self> {
         let peers = free_peers()?;
-        let client = Client::new(peers.iter().map(|(_, address)| address.clone()))?;
+        let client = three_nodes::grpc_client(peers.iter().map(|(_, address)| address.clone()))?;
         let mut cluster = Self { dir: tempfile::tempdir()?, peers, client, nodes: [None, None, None], written: 0 };
         cluster.start_all().await?;
         Ok(cluster)

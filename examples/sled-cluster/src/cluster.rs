@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use d_engine::{Client, Error, KvStore, Node};
+use d_engine::{Error, KvStore, Node};
 use three_nodes::{Result, free_peers, member};
 
 use crate::{Counters, number};
@@ -30,7 +30,9 @@ pub async fn run<S: KvStore>(open: fn(&Path) -> std::result::Result<Counters<S>,
         node.wait_ready(PATIENCE).await?;
     }
     nodes.sort_by_key(|node| !node.is_leader());
-    let client = Client::new(peers.iter().filter(|(id, _)| *id == nodes[0].id()).map(|(_, address)| address.clone()))?;
+    let client = three_nodes::grpc_client(
+        peers.iter().filter(|(id, _)| *id == nodes[0].id()).map(|(_, address)| address.clone()),
+    )?;
     let visit = async || -> Result<u64> { Ok(number(&client.propose("visits".into()).await?.response)?) };
     let mut visits = visit().await?;
 

@@ -9,7 +9,7 @@ use d_engine::mem::Memory;
 #[cfg(feature = "rocksdb")]
 use d_engine::rocksdb::RocksDb;
 use d_engine::sled::Sled;
-use d_engine::{Client, Node, NodeConfig};
+use d_engine::{Node, NodeConfig};
 use three_nodes::{Result, free_peers};
 
 /// Addresses of the three nodes when each runs in its own process.
@@ -41,7 +41,7 @@ enum Engine {
     /// For data larger than memory; survives a loss of power
     #[cfg(feature = "rocksdb")]
     Rocksdb,
-    /// Experimental: a loss of power may damage it, so it votes only because the configuration allows it
+    /// Survives a loss of power; the data is rebuilt from the log after a crash
     Sled,
 }
 
@@ -86,7 +86,7 @@ async fn check(engine: Engine) -> Result<()> {
     }
     for address in &seeds {
         // A client that knows one node finds the others.
-        let client = Client::new([address.clone()])?;
+        let client = three_nodes::grpc_client([address.clone()])?;
         client.put("written by", format!("a client of {address}")).await?;
         let got = client.get("written by").await?;
         assert_eq!(got.value.as_deref(), Some(format!("a client of {address}").as_bytes()));

@@ -63,7 +63,7 @@ pub async fn one_stops_and_catches_up<B: Backend>() -> Result<()> {
         node.wait_ready(Duration::from_secs(30)).await?;
     }
     // A client tries the nodes it knows until one answers.
-    let client = Client::new(peers.iter().map(|(_, address)| address.clone()))?;
+    let client = grpc_client(peers.iter().map(|(_, address)| address.clone()))?;
     client.put("k", "written by all three").await?;
     println!("three nodes on {}: written and acknowledged", B::NAME);
 
@@ -98,4 +98,27 @@ pub async fn write_through(client: &Client, key: &str, value: &str) -> Result<()
         }
     }
     Err("the majority does not accept writes".into())
+}
+
+/// Returns a client that speaks gRPC. Without `grpc_only`, it would prefer d-engine's lighter framing on the same port.
+///
+/// # Errors
+/// Fails if an address is invalid.
+pub fn grpc_client(addresses: impl IntoIterator<Item = String>) -> Result<Client> {
+    Ok(Client::new(addresses)?.grpc_only())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncReadExt as _;
+
+    #[tokio::test]
+    async fn the_client_opens_http_2() {
+        let port = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = super::grpc_client([port.local_addr().unwrap().to_string()]).unwrap();
+        tokio::spawn(async move { client.get("k").await });
+        let mut preface = [0; 14];
+        port.accept().await.unwrap().0.read_exact(&mut preface).await.unwrap();
+        assert_eq!(&preface, b"PRI * HTTP/2.0");
+    }
 }

@@ -10,7 +10,7 @@ use std::sync::Mutex;
 
 use d_engine_core::directory::FileLock;
 use d_engine_core::snapshot::{SnapshotHeader, SnapshotReader, SnapshotWriter};
-use d_engine_core::{Backend, BackendOptions, KvStorageEngine, KvStore};
+use d_engine_core::{Backend, BackendOption, BackendOptions, KvStorageEngine, KvStore, StoreMetric};
 use d_engine_core::{Bytes, Direction, Error, KeyRange, Result, WriteBatch, WriteOp};
 
 #[cfg(test)]
@@ -25,6 +25,7 @@ pub struct MyBackend;
 impl Backend for MyBackend {
     const NAME: &'static str = "my-store";
     const KEEPS_DATA_IN_MEMORY: bool = true; // remove this if your database reads from disk
+    const OPTIONS: &'static [BackendOption] = &[BackendOption::new("metrics", "true or false")];
 
     type Log = KvStorageEngine<MyStore>;
     type Data = MyStore;
@@ -33,8 +34,10 @@ impl Backend for MyBackend {
         KvStorageEngine::new(MyStore::open(dir)?)
     }
 
-    fn open_data(dir: &Path, _: &BackendOptions) -> Result<Self::Data> {
-        MyStore::open(dir)
+    fn open_data(dir: &Path, options: &BackendOptions) -> Result<Self::Data> {
+        let mut store = MyStore::open(dir)?;
+        store.has_metrics = options.parse("metrics")?.unwrap_or(true); // from storage.options
+        Ok(store)
     }
 }
 
@@ -42,6 +45,7 @@ impl Backend for MyBackend {
 pub struct MyStore {
     dir: PathBuf,
     map: Mutex<Map>,
+    has_metrics: bool,
     _lock: FileLock,
 }
 
@@ -65,6 +69,7 @@ impl MyStore {
         Ok(Self {
             dir: dir.to_owned(),
             map: Mutex::new(map),
+            has_metrics: false,
             _lock: lock,
         })
     }
@@ -127,6 +132,12 @@ impl KvStore for MyStore {
         save(&self.dir, &new)?;
         *map = new;
         Ok(())
+    }
+
+    fn store_metrics(&self) -> Vec<StoreMetric> {
+        let keys = self.map.lock().unwrap().len() as u64;
+        let metric = StoreMetric::new("my_store_keys", "stored keys", keys);
+        Vec::from_iter(self.has_metrics.then_some(metric))
     }
 
     fn flush(&self) -> Result<()> {

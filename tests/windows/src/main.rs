@@ -1,4 +1,7 @@
-//! The README's programs and the `d-engine` binary in one executable. Each runs on the main thread, whose stack is small on Windows.
+//! The README's program, a job queue and the `d-engine` binary in one executable. Each runs on the main thread, whose stack is small on Windows.
+
+#[cfg(windows)]
+mod job_queue;
 
 use std::process::{ExitCode, Termination as _};
 
@@ -6,7 +9,7 @@ use std::process::{ExitCode, Termination as _};
 fn main() -> ExitCode {
     match std::env::args().nth(1).as_deref() {
         Some("readme-1") => include!(concat!(env!("OUT_DIR"), "/readme_1.rs")).report(),
-        Some("readme-2") => include!(concat!(env!("OUT_DIR"), "/readme_2.rs")).report(),
+        Some("job-queue") => job_queue::main().report(),
         _ => d_engine_cli::main(),
     }
 }

@@ -17,7 +17,7 @@ macro_rules! tools {
     () => {
         " --locked -p unify-features -p cluster-bench -p gate -p d-engine-chaos -p d-engine-guides -p fuzz-targets \
          -p custom-state-machine -p grow-one-to-three -p quick-start -p recipes -p sled-cluster -p three-nodes \
-         -p three-nodes-embedded -p three-nodes-standalone -p bank -p job-queue -p shared-port "
+         -p three-nodes-embedded -p three-nodes-standalone -p bank -p job-queue -p shared-port -p grpc-tunnel "
     };
 }
 
@@ -179,6 +179,7 @@ pub(super) const STEPS: &[Step] = &[
             "grow-one-to-three",
             "recipes",
             "shared-port",
+"grpc-tunnel",
             "sled-cluster",
             "three-nodes-standalone --check --engine file",
             "three-nodes-standalone --check --engine mem",
@@ -540,6 +541,7 @@ pub(super) const STEPS: &[Step] = &[
         "disk and memory use follow the data on every backend",
         Tests(concat!(rocksdb!(), "--test=it -- --ignored footprint::")),
     ),
+    on_rocksdb(Accidents, "life", "clusters stay apart and whole through 24 walks of 25 operations", Programs(&["chaos --json --life=24 --seed={1000+24r} --engine={engines}"])),
     accidents!(1),
     accidents!(2),
     accidents!(3),

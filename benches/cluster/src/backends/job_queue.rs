@@ -1,4 +1,4 @@
-//! The README's job queue as a typed application, on three nodes in this process.
+//! A job queue as a typed application, on three nodes in this process.
 
 use std::path::Path;
 use std::time::Duration;

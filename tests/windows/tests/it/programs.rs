@@ -12,7 +12,7 @@ const HANG_GUARD: Duration = Duration::from_secs(120);
 #[test]
 fn the_programs_of_the_readme_run_on_new_and_on_existing_data() {
     let dir = tempfile::tempdir().unwrap();
-    for (program, data) in [("readme-1", "data"), ("readme-2", "jobs")].repeat(2) {
+    for (program, data) in [("readme-1", "data"), ("job-queue", "jobs")].repeat(2) {
         run(dir.path(), program);
         assert!(dir.path().join(data).join("log").is_dir());
     }
