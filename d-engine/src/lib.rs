@@ -304,9 +304,9 @@ pub mod storage {
     pub use crate::data_dir::engine_name::engine_of;
     pub use crate::data_dir::renewed::open_renewed;
     pub use d_engine_core::{
-        Backend, BackendOption, BackendOptions, Bytes, Direction, Entry, EntryKind, Error, HardState, KeyRange, KvLog,
-        KvStorageEngine, KvStore, KvView, LogId, LogStore, LogSummary, MetaStore, Remedy, Result, Scrubber,
-        StorageEngine, StoreLimits, WriteBatch, WriteOp, async_trait, directory, scrub_pairs,
+        Backend, BackendOption, BackendOptions, Bytes, Checkpoints, Direction, Entry, EntryKind, Error, HardState,
+        KeyRange, KvLog, KvStorageEngine, KvStore, KvView, LogId, LogStore, LogSummary, MetaStore, Remedy, Result,
+        Scrubber, StorageEngine, StoreLimits, StoreMetric, WriteBatch, WriteOp, async_trait, directory, scrub_pairs,
     };
 }
 

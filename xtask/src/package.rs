@@ -13,6 +13,7 @@ use toml::{Table, Value};
 use crate::{Failed, cargo_command, libclang, root, run, target};
 use staging::Package;
 
+mod adaptors;
 mod backends;
 mod outside;
 mod staging;
@@ -34,6 +35,9 @@ pub(crate) struct Arguments {
     /// Only runs the programs in the README files of the backends, outside the checkout
     #[arg(long)]
     backends: bool,
+    /// Only publishes the template and the PostgreSQL example, and runs a third crate on them; requires PostgreSQL
+    #[arg(long, conflicts_with_all = ["prefix", "rocksdb", "backends"])]
+    adaptors: bool,
 }
 
 /// The packages, and where they were unpacked.
@@ -47,6 +51,9 @@ struct Packages {
 
 pub(crate) fn package(arguments: &Arguments) -> Result<(), Failed> {
     let built = target().map_err(Failed::Because)?;
+    if arguments.adaptors {
+        return adaptors::publish_and_use(&Packages::make(&built.join("packages"), Some("d-engine"))?);
+    }
     backends::run_the_readmes(&built, arguments.rocksdb)?;
     if arguments.backends {
         return Ok(());

@@ -66,8 +66,8 @@ fn absent(node: &NodeView, evidence: &Evidence) -> Option<Finding> {
         }
         Ok(_) if evidence.view.cluster == 0 => {
             Finding::problem(MEMBERS, format!("{name} is not part of a cluster yet: {why}"))
-                .expected("all initial members in --peers can reach each other")
-                .advice("start the missing members with the same --peers")
+                .expected("all initial members can reach each other")
+                .advice("start the missing members with the same list of seeds or peers")
         }
         Ok(report) if node.kind.is_some() && report.status.cluster == 0 && node.node == Some(report.status.node) => {
             let finding = Finding::problem(MEMBERS, format!("{name} has an empty data directory"))

@@ -163,6 +163,7 @@ pub(crate) async fn fetch(node: &NodeCore, member: NodeId) -> Option<Arc<NodeRep
                 (report.store_limits, report.quota.map(|it| it.max_bytes).or(kept));
             (known.report, known.is_current) = (Some((Arc::clone(&report), Instant::now())), true);
         });
+        node.schedule_check(0);
     }
     Some(report)
 }

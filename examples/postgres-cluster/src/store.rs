@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write as _};
 use std::ops::Bound;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use d_engine_core::directory::{FileLock, create_durably, create_file, sync_dir};
-use d_engine_core::{Bytes, Direction, Error, KeyRange, KvStore, Result, StoreLimits, WriteBatch, WriteOp};
+use d_engine_core::{
+    Bytes, Direction, Error, KeyRange, KvStore, Result, StoreLimits, StoreMetric, WriteBatch, WriteOp,
+};
 use tokio_postgres::Config;
 use tokio_postgres::types::Type;
 
@@ -29,6 +32,7 @@ pub struct PostgresStore {
     owner: i64,
     writer: Mutex<Writer>,
     reader: Mutex<Arc<Connection>>,
+    reconnects: AtomicU64,
     _lock: FileLock,
 }
 
@@ -66,7 +70,8 @@ impl PostgresStore {
         }
         connection.query("UPDATE state SET owner = $1, commits = 0", &[(&owner, Type::INT8)])?;
         let reader = Mutex::new(Arc::new(Connection::open(&config, &schema(id))?));
-        Ok(Self { config, id, owner, writer: Mutex::new(Writer { connection, commits: 0 }), reader, _lock })
+        let writer = Mutex::new(Writer { connection, commits: 0 });
+        Ok(Self { config, id, owner, writer, reader, reconnects: AtomicU64::new(0), _lock })
     }
 
     fn writer(&self) -> Result<MutexGuard<'_, Writer>> {
@@ -81,6 +86,7 @@ impl PostgresStore {
                 )));
             }
             writer.connection = connection;
+            self.reconnects.fetch_add(1, Ordering::Relaxed);
         }
         Ok(writer)
     }
@@ -175,6 +181,11 @@ impl KvStore for PostgresStore {
     /// With `synchronous_commit` on, every write is durable already.
     fn flush(&self) -> Result<()> {
         Ok(())
+    }
+
+    fn store_metrics(&self) -> Vec<StoreMetric> {
+        let reconnects = self.reconnects.load(Ordering::Relaxed);
+        vec![StoreMetric::new("postgres_reconnects_total", "reconnects of the writing session", reconnects)]
     }
 
     fn store_limits(&self) -> StoreLimits {

@@ -8,7 +8,7 @@ use std::io::{BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use d_engine_core::directory::FileLock;
+use d_engine_core::directory::{FileLock, create_durably};
 use d_engine_core::snapshot::{SnapshotHeader, SnapshotReader, SnapshotWriter};
 use d_engine_core::{Backend, BackendOption, BackendOptions, KvStorageEngine, KvStore, StoreMetric};
 use d_engine_core::{Bytes, Direction, Error, KeyRange, Result, WriteBatch, WriteOp};
@@ -52,8 +52,7 @@ pub struct MyStore {
 impl MyStore {
     /// Opens the store, which is made if needed.
     pub fn open(dir: &Path) -> Result<Self> {
-        fs::create_dir_all(dir)?;
-        File::open(dir.join(".."))?.sync_all()?; // keeps the directory's name
+        create_durably(dir)?;
         let lock = FileLock::of_directory(dir)?;
         let mut marker = lock.file();
         let is_new = marker.metadata()?.len() == 0;

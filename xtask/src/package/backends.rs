@@ -3,19 +3,16 @@
 //! The programs are members of one workspace, so they share one build, but each can import only the crates that it has added.
 
 use std::fs;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use super::outside::CHECKOUT;
+use super::outside::{CHECKOUT, name_for_checkout};
 use super::{QUICKLY, ROCKSDB, copy, empty, link_rocksdb, write};
 use crate::{Failed, cargo_command, root, run};
 
 /// Follows the README of the RocksDB backend if `rocksdb` is true, and otherwise those of all other backends.
 pub(super) fn run_the_readmes(built: &Path, rocksdb: bool) -> Result<(), Failed> {
-    let mut checkout = DefaultHasher::new();
-    root().hash(&mut checkout);
-    let workspace = std::env::temp_dir().join(format!("d-engine-backends-{:016x}", checkout.finish()));
+    let workspace = std::env::temp_dir().join(name_for_checkout("backends"));
     let target = built.join("packages");
     let cargo = |dir: &Path, arguments: &str| {
         let checkout = format!("{}/", root().display());

@@ -62,14 +62,19 @@ impl Instructions {
 /// The directory of the programs. Its name is the same in every run of one checkout, and with it what cargo has compiled.
 struct Outside(PathBuf);
 
+/// Returns a name that is the same in every run of this checkout, so that cargo reuses what it has compiled there.
+pub(super) fn name_for_checkout(purpose: &str) -> String {
+    let mut checkout = DefaultHasher::new();
+    root().hash(&mut checkout);
+    format!("d-engine-{purpose}-{:016x}", checkout.finish())
+}
+
 /// Follows the README three times, with the engine from another place each time.
 pub(super) fn run_the_readme(packages: &Packages) -> Result<(), Failed> {
     let readme = root().join("README.md");
     let text = fs::read_to_string(&readme).map_err(|error| format!("could not read {}: {error}", readme.display()))?;
     let instructions = Instructions::parse(&text)?;
-    let mut checkout = DefaultHasher::new();
-    root().hash(&mut checkout);
-    let name = format!("d-engine-outside-{:016x}", checkout.finish());
+    let name = name_for_checkout("outside");
     let outside = Outside(std::env::temp_dir().join(&name));
     empty(&outside.0)?;
 
@@ -154,7 +159,7 @@ fn cargo(place: &Path, packages: &Packages, arguments: &[&str]) -> Result<(), Fa
 
 /// Makes a repository of the checkout as it stands, uncommitted changes included. Equal files give an equal commit, for which
 /// cargo compiles nothing again.
-fn commit_everything(repository: &Path) -> Result<(), Failed> {
+pub(super) fn commit_everything(repository: &Path) -> Result<(), Failed> {
     let git = |arguments: &[&OsStr]| {
         let mut git = Command::new("git");
         git.arg("--git-dir").arg(repository).arg("--work-tree").arg(root()).args(arguments).current_dir(root());
@@ -172,7 +177,7 @@ fn commit_everything(repository: &Path) -> Result<(), Failed> {
 }
 
 /// Removes cargo's own copies of the repository, which no later run needs.
-fn forget_in_cargo(name: &str) {
+pub(super) fn forget_in_cargo(name: &str) {
     let home = std::env::home_dir().unwrap_or_default().join(".cargo");
     let home = std::env::var_os("CARGO_HOME").map_or(home, PathBuf::from).join("git");
     for entry in ["db", "checkouts"].iter().filter_map(|dir| fs::read_dir(home.join(dir)).ok()).flatten().flatten() {

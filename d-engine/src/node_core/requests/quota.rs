@@ -77,7 +77,7 @@ impl NodeCore {
 
     /// Reads the quota, and decides how many bytes of commands may pass before it is read again. The last `pending` bytes are not
     /// part of the data yet.
-    fn schedule_check(&self, pending: usize) -> Option<Quota> {
+    pub(crate) fn schedule_check(&self, pending: usize) -> Option<Quota> {
         let (proposed, quota) = (self.quotas.proposed.load(Ordering::Relaxed), self.quota());
         let until = quota.map_or(UNLIMITED, |quota| match quota.is_exceeded() {
             true => 0,
