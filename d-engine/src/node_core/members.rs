@@ -158,7 +158,7 @@ pub(crate) async fn fetch(node: &NodeCore, member: NodeId) -> Option<Arc<NodeRep
     // A node that is still starting has not opened its stores, and one that is stopping has closed them.
     if report.status.incarnation != 0 {
         node.members.with(member, |known| {
-            let kept = known.facts.quota_bytes.filter(|_| known.is_current && !node.transport.is_in_process());
+            let kept = known.facts.quota_bytes.filter(|_| report.failure_kind.is_some());
             (known.facts.store_limits, known.facts.quota_bytes) =
                 (report.store_limits, report.quota.map(|it| it.max_bytes).or(kept));
             (known.report, known.is_current) = (Some((Arc::clone(&report), Instant::now())), true);
@@ -212,6 +212,7 @@ pub(super) fn watch(node: &Arc<NodeCore>, dir: Option<OpenDirectory>) -> impl Fu
             sleep(SHORT_INTERVAL).await;
             let Some(node) = running(&weak) else { return };
             let (status, is_regular) = (node.view.status(), Instant::now() >= poll_at);
+            node.members.reconcile(&status);
             let mut others = status.membership.members.clone();
             others.retain(|member| member.node != status.node);
             let is_settled =

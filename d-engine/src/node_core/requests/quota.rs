@@ -79,10 +79,12 @@ impl NodeCore {
     /// part of the data yet.
     pub(crate) fn schedule_check(&self, pending: usize) -> Option<Quota> {
         let (proposed, quota) = (self.quotas.proposed.load(Ordering::Relaxed), self.quota());
-        let until = quota.map_or(UNLIMITED, |quota| match quota.is_exceeded() {
+        let room = quota.map_or(UNLIMITED, |quota| quota.max_bytes.saturating_sub(quota.data_bytes));
+        let until = match quota.is_some_and(|quota| quota.is_exceeded()) {
             true => 0,
-            false => proposed - pending as u64 + (quota.max_bytes - quota.data_bytes) / GROWTH_FACTOR,
-        });
+            // Capped, because a member with a smaller quota can become a voter at any time.
+            false => proposed - pending as u64 + (room / GROWTH_FACTOR).min(SMALL_BYTES),
+        };
         self.quotas.unchecked_until.store(until, Ordering::Relaxed);
         quota
     }
