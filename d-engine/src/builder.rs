@@ -1,5 +1,7 @@
 //! Collects the parts of a node, checks them, and starts the node.
 
+mod standing;
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -18,7 +20,7 @@ use crate::node::Node;
 use crate::open::Parts;
 use crate::transport::in_process::LocalRouter;
 use crate::util::clock::{BootClock, Clock};
-use crate::{NodeConfig, StartupError, repair, standing};
+use crate::{NodeConfig, StartupError, repair};
 
 /// Configures and starts a [`Node`]. Created by [`Node::builder`].
 ///
@@ -305,7 +307,7 @@ impl Assembled {
                 let started = async {
                     let mut setup = Setup {
                         config: config.clone(),
-                        layout: standing::Layout::of(&config),
+                        layout: crate::standing::Layout::of(&config),
                         dir: closed.dir.clone(),
                         store_dirs,
                         expected: expected.clone(),
@@ -317,7 +319,7 @@ impl Assembled {
                         clock: Arc::clone(&clock),
                         disk_delay: disk_delay.clone(),
                     };
-                    setup.config = standing::start::resolve(&setup, &notice).await?;
+                    setup.config = standing::resolve(&setup, &notice).await?;
                     #[cfg(feature = "server")]
                     notice.hide().await;
                     start(setup).await

@@ -15,9 +15,9 @@ use d_engine_core::command::unix_time_ms;
 use d_engine_core::{Error, Remedy, Result};
 
 use crate::config::parse_cluster_id;
-pub(crate) use crate::data_dir::files::DAMAGED;
-pub(crate) use crate::data_dir::files::REPAIR;
-use crate::data_dir::files::REPAIR_CLUSTER;
+pub(crate) use crate::file_names::DAMAGED;
+pub(crate) use crate::file_names::REPAIR;
+use crate::file_names::REPAIR_CLUSTER;
 use crate::util::fs::{io_error, replace, sync_dir};
 use crate::util::threads::catch;
 pub(crate) use confirm::{REREAD_INTERVAL, patience, read_patiently};

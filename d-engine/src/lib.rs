@@ -130,6 +130,7 @@ mod data_dir;
 mod disk;
 mod error;
 mod event_loop;
+mod file_names;
 mod host;
 mod lifecycle;
 pub mod metrics;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use d_engine_core::{Direction, Result};
 
-use super::view::{Rows, Writes};
+use super::rows::{Rows, Writes};
 
 const PAGE_ROWS_MAX: usize = 1024;
 

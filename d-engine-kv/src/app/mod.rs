@@ -14,6 +14,7 @@ mod merge;
 mod patched;
 mod queries;
 mod retention;
+mod rows;
 mod runtime;
 mod supervision;
 mod view;

@@ -1,7 +1,6 @@
 //! Reads of an application's rows.
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
@@ -9,6 +8,7 @@ use d_engine_core::command::{AppError, MAX_KEY_LEN};
 use d_engine_core::{Direction, Error, KvView, Result};
 
 use super::merge::Emptied;
+pub(super) use super::rows::{Rows, Writes};
 use super::supervision::{halt_application, is_stack_short};
 use crate::installed::Installed;
 use crate::layout::{StoreRange, user_key, with_store_key};
@@ -34,8 +34,6 @@ pub struct View<'a> {
     /// Stays set if the store panics, which must not be mistaken for a panic of the application.
     is_reading: Cell<bool>,
 }
-
-pub(super) type Writes = BTreeMap<Vec<u8>, Option<Bytes>>;
 
 impl<'a> View<'a> {
     pub(super) fn new(rows: &'a dyn Rows, app: &'a Installed) -> Self {
@@ -192,17 +190,6 @@ impl fmt::Debug for View<'_> {
 /// Whether an application may use this relative key.
 pub(super) fn is_row_key(key: &[u8]) -> bool {
     key.first().is_some_and(|first| *first != b'.')
-}
-
-/// The values that a view reads, by full key.
-pub(super) trait Rows {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>>;
-    fn scan(&self, start: &[u8], end: &[u8], direction: Direction, limit: usize) -> Result<Vec<(Bytes, Bytes)>>;
-
-    /// Whether nobody waits for the request any more.
-    fn is_abandoned(&self) -> bool {
-        false
-    }
 }
 
 /// For commands. The overlay keeps each record, so a chunk reads it only once.

@@ -14,7 +14,7 @@ use d_engine_core::command::AccessControl;
 use d_engine_core::platform::FileExt as _;
 use d_engine_core::{Entry, EntryKind, KvRequest, LogId, checksum};
 
-use crate::data_dir::files::ACCESS;
+use crate::file_names::ACCESS;
 use crate::util::os::Dir;
 use crate::util::sync::lock;
 

@@ -10,7 +10,7 @@ use std::path::Path;
 use d_engine_core::Result;
 
 use super::{Damage, Marker, REPAIR, Stage};
-use crate::data_dir::files::DISMISSED;
+use crate::file_names::DISMISSED;
 use crate::util::fs::{io_error, replace, sync_dir};
 
 const REMEMBERED_S: u64 = 24 * 3600;

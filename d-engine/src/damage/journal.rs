@@ -12,7 +12,7 @@ use d_engine_core::directory::OpenDirectory;
 
 use super::origin::OriginFile;
 use super::{Damage, Marker, REPAIR, Stage, is_disk_full, reached, space_advice};
-use crate::data_dir::files::REPAIRS;
+use crate::file_names::REPAIRS;
 use crate::util::fs::{create, io_error, private, sync_dir};
 use crate::util::sync::lock;
 

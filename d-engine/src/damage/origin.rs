@@ -12,7 +12,7 @@ use d_engine_core::directory::OpenDirectory;
 use d_engine_core::{Membership, Result};
 use tokio::sync::watch;
 
-pub(crate) use crate::data_dir::files::ORIGIN;
+pub(crate) use crate::file_names::ORIGIN;
 use crate::util::fs::replace;
 use crate::util::sync::lock;
 

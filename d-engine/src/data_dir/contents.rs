@@ -6,8 +6,8 @@ use std::fs::{self, File};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use super::files::{KV, MACHINE, Role, SEAL, role_of};
 use crate::StartupError;
+use crate::file_names::{KV, MACHINE, Role, SEAL, role_of};
 use crate::util::text::is_utf16;
 
 const DATA_EXTENSIONS: &[&str] = &["db", "mdb", "redb", "sqlite", "sqlite3", "sst", "wal"];

@@ -9,7 +9,7 @@ use std::path::Path;
 use d_engine_core::{Error, Result};
 
 use crate::config::Engine;
-pub(crate) use crate::data_dir::files::ENGINE;
+pub(crate) use crate::file_names::ENGINE;
 use crate::util::fs::{io_error, make_dir_all, private, replace, sync_dir};
 
 /// The subdirectories of `log` that identify the engine of a directory without a label.

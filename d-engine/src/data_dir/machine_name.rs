@@ -15,8 +15,8 @@ use tokio::runtime::Handle;
 
 use crate::StartupError;
 use crate::apply::machine::answers_key_value_queries;
-pub(crate) use crate::data_dir::files::MACHINE;
 use crate::error::StartupStep;
+pub(crate) use crate::file_names::MACHINE;
 use crate::snapshots::store::SnapshotStore;
 use crate::util::fs::{io_error, replace};
 use crate::util::text;

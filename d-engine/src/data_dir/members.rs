@@ -9,7 +9,7 @@ use std::path::Path;
 use d_engine_api::MemberLevel;
 use d_engine_core::{Result, StoreLimits};
 
-use super::files::{MEMBER_LEVELS, MEMBER_LIMITS, MEMBER_QUOTAS};
+use crate::file_names::{MEMBER_LEVELS, MEMBER_LIMITS, MEMBER_QUOTAS};
 
 const FILES: [&str; 3] = [MEMBER_LEVELS, MEMBER_LIMITS, MEMBER_QUOTAS];
 const VERSION: &str = "version 1\n";

@@ -16,7 +16,7 @@ use crate::util::fs::{free_bytes, io_error, make_dir_all, sync_dir};
 use crate::{NodeConfig, StartupError};
 
 /// The files that describe the stores.
-const LABELS: [&str; 2] = [super::files::ENGINE, MACHINE];
+const LABELS: [&str; 2] = [crate::file_names::ENGINE, MACHINE];
 const HOUR_S: u64 = 3600;
 
 /// Creates the folder for the repair of `marker`, with copies of the marker and of the labels.

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use d_engine_core::directory::OpenDirectory;
 use d_engine_core::platform;
 
-use crate::data_dir::files::RESERVE;
+use crate::file_names::RESERVE;
 use crate::host::room::{Margins, Volume};
 
 /// The bytes that the reserve of `dir` holds.

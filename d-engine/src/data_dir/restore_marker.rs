@@ -10,8 +10,8 @@ use std::path::Path;
 use d_engine_core::Result;
 
 use crate::StartupError;
-pub(crate) use crate::data_dir::files::REPLACED;
-pub(crate) use crate::data_dir::files::RESTORING;
+pub(crate) use crate::file_names::REPLACED;
+pub(crate) use crate::file_names::RESTORING;
 use crate::util::fs::{io_error, private, sync_dir};
 
 /// Refuses a directory with a marker.

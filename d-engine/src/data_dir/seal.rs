@@ -14,7 +14,7 @@ use std::path::Path;
 use d_engine_core::{Error, Result, checksum, seal, unseal};
 
 use super::stale::{KV, contents};
-pub(crate) use crate::data_dir::files::SEAL;
+pub(crate) use crate::file_names::SEAL;
 use crate::util::fs::{io_error, replace, sync_dir, sync_file};
 
 const VERSION: u8 = 1;

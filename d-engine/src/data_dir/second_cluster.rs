@@ -8,9 +8,9 @@ use std::path::Path;
 
 use crate::StartupError;
 use crate::config::parse_cluster_id;
-use crate::data_dir::files::SECOND_CLUSTER;
 use crate::data_dir::restore_marker;
 use crate::error::StartupStep;
+use crate::file_names::SECOND_CLUSTER;
 use crate::util::fs::io_error;
 
 pub(crate) fn mark(dir: &Path, cluster: u128, why: &str) -> d_engine_core::Result<()> {

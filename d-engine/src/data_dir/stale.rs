@@ -10,8 +10,8 @@ use d_engine_raft::StartError;
 
 use super::volume;
 use crate::StartupError;
-pub(crate) use crate::data_dir::files::KV;
-pub(crate) use crate::data_dir::files::STALE;
+pub(crate) use crate::file_names::KV;
+pub(crate) use crate::file_names::STALE;
 use crate::util::fs::{io_error, parent, sync_dir};
 
 /// Collects the files inside `kv`, and becomes [`STALE`] once it has all of them.

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use d_engine_core::directory::copy_dir;
 use d_engine_core::{Error, Result, platform};
 
-use super::files::{KV, LOG, SNAPSHOTS, STATE};
+use crate::file_names::{KV, LOG, SNAPSHOTS, STATE};
 use crate::util::fs::{io_error, make_dir_all, parent, sync_dir, sync_file};
 use crate::util::os::{is_mount_point, is_same_directory, link_directory};
 

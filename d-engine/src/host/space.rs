@@ -8,7 +8,7 @@ use std::time::Duration;
 use d_engine_api::Directory;
 use d_engine_core::platform;
 
-use crate::data_dir::files::LOG;
+use crate::file_names::LOG;
 use crate::util::fs::size_on_disk;
 use crate::util::os::disk_space;
 

@@ -1,18 +1,12 @@
-//! Protects a node from what its host program may do: change its directory, cancel a start, or end the runtime.
+//! Protects a node from what its host program may do: change its directory, or cancel a start.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use d_engine_api::FailureKind;
-
 use crate::NodeConfig;
-use crate::node_core::{NodeCore, tasks::running};
 use crate::util::sync::lock;
 use crate::util::threads::BLOCKING_WORK;
-
-/// A runtime drops its tasks in any order, and one of them may own the node. That node then still stops cleanly.
-const DROP_GRACE: Duration = Duration::from_millis(200);
 
 static STARTS: Mutex<Vec<Start>> = Mutex::new(Vec::new());
 
@@ -57,28 +51,4 @@ pub(crate) async fn after_cancelled_starts<T>(dir: PathBuf, start: impl Future<O
     lock(&STARTS).retain(|it| it.blocking_work.strong_count() > 0);
     lock(&STARTS).push(Start { dir, caller: Arc::downgrade(&caller), blocking_work: Arc::downgrade(&work) });
     BLOCKING_WORK.scope(work, start).await
-}
-
-/// Returns a task that fails the node if the runtime drops it.
-pub(crate) fn watch_runtime(node: Weak<NodeCore>) -> impl Future<Output = ()> {
-    let canary = Canary(node);
-    async move {
-        let _canary = canary;
-        std::future::pending().await
-    }
-}
-
-struct Canary(Weak<NodeCore>);
-
-impl Drop for Canary {
-    fn drop(&mut self) {
-        let node = std::mem::take(&mut self.0);
-        if running(&node).is_some() {
-            let _ = std::thread::Builder::new().spawn(move || {
-                std::thread::sleep(DROP_GRACE);
-                let why = "the tokio runtime that started this node has ended; keep it running for as long as the node";
-                running(&node).inspect(|node| node.events.report_failure(FailureKind::Other, why.to_owned()));
-            });
-        }
-    }
 }

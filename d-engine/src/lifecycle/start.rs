@@ -32,9 +32,10 @@ use crate::disk::writer::Writer;
 use crate::disk::{Disk, DiskQueue};
 use crate::event_loop::{Bounds, EventLoop};
 use crate::metrics::Work;
+use crate::node_core::tasks::membership::standing::Task;
 use crate::node_core::tasks::{self, Scrubbed, Startup};
 use crate::node_core::{self, NodeCore, Service};
-use crate::standing::{Layout, survey::Others, task::Task};
+use crate::standing::{Layout, survey::Others};
 use crate::transport::in_process::{InProcess, LocalRouter};
 use crate::transport::{Alone, Transport};
 #[cfg(feature = "server")]

@@ -18,9 +18,9 @@ use std::path::{Path, PathBuf};
 use d_engine_core::Error;
 
 use super::{RebuildError, abandon, claim};
-use crate::data_dir::files::ENGINE;
 use crate::data_dir::restore_marker::{self, REPLACED, RESTORING};
 use crate::data_dir::volume::{self, STORES};
+use crate::file_names::ENGINE;
 use crate::util::fs::{FileLock, exchange, io_error, lock, make_dir_all, parent, rename_new, sync_dir, sync_file};
 use crate::util::os::is_mount_point;
 

@@ -17,6 +17,8 @@ mod from_peer;
 mod labels;
 #[cfg(feature = "server")]
 mod notice;
+#[cfg(feature = "server")]
+mod probe;
 mod recheck;
 mod sources;
 
@@ -48,6 +50,22 @@ pub use notice::RepairNotice;
 #[cfg(not(feature = "server"))]
 #[derive(Clone, Default)]
 pub(crate) struct RepairNotice(());
+
+impl Others {
+    /// Returns the members that call this node before it has started. If `why` explains a wait, this takes the full time.
+    pub(crate) async fn listen(
+        &self,
+        notice: &RepairNotice,
+        why: Option<&str>,
+    ) -> Result<Vec<d_engine_api::Hello>, StartupError> {
+        #[cfg(feature = "server")]
+        if self.router.is_none() {
+            return probe::listen(&self.config, notice, why).await;
+        }
+        let _ = (notice, why);
+        Ok(Vec::new())
+    }
+}
 
 /// For how many maximum election timeouts a start waits for the other members.
 const WAIT_TIMEOUTS: u32 = 5;

@@ -7,9 +7,9 @@ use d_engine_net::serve;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
+use super::probe::Starting;
 use crate::damage::{is_backend_failure, is_disk_full};
 use crate::lifecycle::start::{hello, open_listeners};
-use crate::standing::probe::Starting;
 use crate::transport::connector::Connector;
 use crate::util::sync::lock;
 use crate::{NodeConfig, StartupError};

@@ -15,30 +15,30 @@ use super::{Layout, Standing};
 use crate::NodeConfig;
 use crate::damage::Marker;
 use crate::data_dir::identity_file::Expected;
-pub(super) use empty::refused;
+pub(crate) use empty::refused;
 
 /// For how many minimum election timeouts an incarnation must have been silent before it is replaced.
 const SILENT_TIMEOUTS: u32 = 10;
 
 /// What a node knows about itself.
-pub(super) struct Me<'a> {
-    pub(super) config: &'a NodeConfig,
-    pub(super) layout: &'a Layout,
-    pub(super) expected: Option<&'a Expected>,
+pub(crate) struct Me<'a> {
+    pub(crate) config: &'a NodeConfig,
+    pub(crate) layout: &'a Layout,
+    pub(crate) expected: Option<&'a Expected>,
     /// Present if the node is known to have had an earlier data directory.
-    pub(super) marker: Option<&'a Marker>,
+    pub(crate) marker: Option<&'a Marker>,
     /// Before the start, it has only the stored incarnation, or 0.
-    pub(super) status: NodeStatus,
-    pub(super) phase: Phase,
+    pub(crate) status: NodeStatus,
+    pub(crate) phase: Phase,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Phase {
+pub(crate) enum Phase {
     Starting { is_durable: bool, has_listened: bool },
     Running { is_formed: bool, is_membership_committed: bool, has_state: bool },
 }
 
-pub(super) enum Action<'a> {
+pub(crate) enum Action<'a> {
     /// Listen for callers before the start.
     Listen,
     /// Start with this ID, for this reason. With an address to join, the node founds no cluster.
@@ -56,14 +56,14 @@ pub(super) enum Action<'a> {
     Warn(String),
 }
 
-pub(super) type Decision<'a> = (Standing, Option<Action<'a>>);
+pub(crate) type Decision<'a> = (Standing, Option<Action<'a>>);
 
 /// What earlier decisions have learned.
 #[derive(Default)]
-pub(super) struct Memory {
+pub(crate) struct Memory {
     standing: Standing,
     /// The cluster that this empty node has found.
-    pub(super) cluster: Option<u128>,
+    pub(crate) cluster: Option<u128>,
     /// That cluster has listed this node, so its absence is a removal, and not an addition that the next leader has discarded.
     was_member: bool,
     /// The incarnation that a leader lists for this node, and that leader's term and last index when it first did.
@@ -75,7 +75,7 @@ pub(super) struct Memory {
     reported: Vec<(u128, bool)>,
 }
 
-pub(super) fn decide<'a>(me: &Me<'_>, seen: &'a Survey, memory: &mut Memory, now: Duration) -> Decision<'a> {
+pub(crate) fn decide<'a>(me: &Me<'_>, seen: &'a Survey, memory: &mut Memory, now: Duration) -> Decision<'a> {
     let is_unlisted = seen
         .leader_of(me.status.cluster)
         .map_or(matches!(memory.standing, Standing::Removed(_)), |leader| me.namesake_in(leader.status()).is_none());

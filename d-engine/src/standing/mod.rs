@@ -1,14 +1,9 @@
 //! Decides which cluster this node belongs to, and whether it founds, joins, rejoins or stays out.
 //!
-//! `survey` asks the other nodes, `decide` draws the conclusion without any I/O, and `start` and `task` act on it.
+//! `survey` asks the other nodes, and `decide` draws the conclusion without any I/O. The builder and one background task act on it.
 
-mod decide;
-pub(crate) mod identity;
-#[cfg(feature = "server")]
-pub(crate) mod probe;
-pub(crate) mod start;
+pub(crate) mod decide;
 pub(crate) mod survey;
-pub(crate) mod task;
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -61,7 +56,7 @@ impl Layout {
         }
     }
 
-    fn addresses(&self) -> &[String] {
+    pub(crate) fn addresses(&self) -> &[String] {
         match self {
             Self::Peers(addresses) | Self::Seeds(addresses) => addresses,
             Self::Join(address) => std::slice::from_ref(address),
@@ -79,6 +74,12 @@ pub(crate) struct Published {
 impl Published {
     pub(crate) fn get(&self) -> Standing {
         lock(&self.standing).clone()
+    }
+
+    pub(crate) fn replace(&self, standing: Standing) -> Standing {
+        let mut current = lock(&self.standing);
+        self.is_out.store(matches!(standing, Standing::Removed(_) | Standing::Superseded(_)), Ordering::SeqCst);
+        std::mem::replace(&mut current, standing)
     }
 
     /// Why the cluster goes on without this node, if it does. Every request calls this, so it is usually one load.

@@ -15,7 +15,6 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::Layout;
-use crate::repair::RepairNotice;
 #[cfg(feature = "server")]
 use crate::transport::connector::Connector;
 use crate::transport::in_process::LocalRouter;
@@ -24,8 +23,8 @@ use crate::{NodeConfig, StartupError};
 
 /// The nodes that a replica can ask for help.
 pub(crate) struct Others {
-    config: NodeConfig,
-    router: Option<LocalRouter>,
+    pub(crate) config: NodeConfig,
+    pub(crate) router: Option<LocalRouter>,
     #[cfg(feature = "server")]
     connector: Connector,
     /// Grows with every member that a node reports.
@@ -38,23 +37,23 @@ pub(crate) struct Survey {
     /// A node appears once for each address that leads to it.
     pub(crate) responses: Vec<Other>,
     /// Why the other addresses have not responded.
-    pub(super) failures: Vec<String>,
-    pub(super) addresses: Vec<String>,
+    pub(crate) failures: Vec<String>,
+    pub(crate) addresses: Vec<String>,
     /// The recent callers that name another cluster, or ask for another ID.
-    pub(super) callers: Vec<Hello>,
+    pub(crate) callers: Vec<Hello>,
     /// The leader's status, once a quorum has confirmed it.
-    pub(super) confirmed: Option<NodeStatus>,
-    pub(super) is_in_process: bool,
+    pub(crate) confirmed: Option<NodeStatus>,
+    pub(crate) is_in_process: bool,
 }
 
 /// A node that has responded.
 pub(crate) struct Other {
     pub(crate) report: NodeReport,
     pub(crate) address: String,
-    pub(super) link: Link,
+    pub(crate) link: Link,
 }
 
-pub(super) enum Link {
+pub(crate) enum Link {
     Local(Arc<dyn NodeService>),
     #[cfg(feature = "server")]
     Remote {
@@ -92,18 +91,8 @@ impl Others {
     }
 
     /// Keeps only the configured addresses, because those of former members would prolong every survey.
-    pub(super) fn forget(&mut self) {
+    pub(crate) fn forget(&mut self) {
         self.addresses = Layout::of(&self.config).addresses().iter().cloned().collect();
-    }
-
-    /// Returns the members that call this node before it has started. If `why` explains a wait, this takes the full time.
-    pub(crate) async fn listen(&self, notice: &RepairNotice, why: Option<&str>) -> Result<Vec<Hello>, StartupError> {
-        #[cfg(feature = "server")]
-        if self.router.is_none() {
-            return super::probe::listen(&self.config, notice, why).await;
-        }
-        let _ = (notice, why);
-        Ok(Vec::new())
     }
 
     /// Like [`survey`](Self::survey), with one response from each other node that has a cluster.
@@ -171,12 +160,12 @@ impl Survey {
     }
 
     /// The one search for a leader.
-    pub(super) fn leader_of(&self, cluster: u128) -> Option<&Other> {
+    pub(crate) fn leader_of(&self, cluster: u128) -> Option<&Other> {
         self.of(cluster).filter(|other| other.status().is_leader()).max_by_key(|other| other.status().term)
     }
 
     /// The leader, or else the member with the most recent membership. A leader of an earlier term than another member follows is deposed.
-    pub(super) fn best_of(&self, cluster: u128) -> Option<&Other> {
+    pub(crate) fn best_of(&self, cluster: u128) -> Option<&Other> {
         let rank = |status: &NodeStatus| {
             (!status.members.is_empty(), status.leader.is_some(), status.term, status.is_leader(), status.last)
         };
@@ -203,7 +192,7 @@ impl Survey {
         })
     }
 
-    pub(super) fn no_leader(&self) -> String {
+    pub(crate) fn no_leader(&self) -> String {
         format!(
             "the other members ({}) have no leader, which requires a majority of the voters without this node. Start the \
              members that are down. If a majority has lost its data, run `d-engine recover` on the member with the most \

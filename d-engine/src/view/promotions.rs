@@ -14,7 +14,7 @@ use d_engine_core::directory::OpenDirectory;
 use d_engine_core::{Entry, Reader, Result};
 use d_engine_raft::NodeId;
 
-use crate::data_dir::files::PROMOTIONS;
+use crate::file_names::PROMOTIONS;
 use crate::util::fs::{io_error, replace, sync_dir};
 use crate::util::sync::lock;
 

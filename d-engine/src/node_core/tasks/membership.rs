@@ -1,9 +1,11 @@
 //! Follows the members' addresses, promotions and priorities.
 
 pub(crate) mod addresses;
+pub(crate) mod identity;
 pub(super) mod priority;
 mod problems;
 pub(crate) mod promotion;
+pub(crate) mod standing;
 
 use std::sync::Weak;
 use std::time::Duration;

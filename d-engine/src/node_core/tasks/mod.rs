@@ -5,6 +5,7 @@ pub(crate) mod app;
 pub(crate) mod checks;
 pub(crate) mod membership;
 pub(crate) mod revision_bump;
+mod runtime;
 mod sampling;
 mod space;
 
@@ -21,12 +22,12 @@ use super::NodeCore;
 use super::requests::availability;
 use crate::node_core::members;
 use crate::node_core::tasks::checks::scrub;
-use crate::standing::{self, identity};
 use crate::util::sync::lock;
 use crate::view::log_sizes::LogSizes;
 use access::{admin_recovery, credentials};
 pub(crate) use checks::scrub::Scrubbed;
 use checks::{directory, repair_stop};
+use membership::{identity, standing};
 use space::{log_limit, quota};
 
 /// The facts about a start that decide which tasks run.
@@ -39,7 +40,7 @@ pub(crate) struct Startup {
     pub(crate) store_dirs: Vec<OpenDirectory>,
     /// The node started with a log, or may have lost one.
     pub(crate) has_restarted: bool,
-    pub(crate) standing: standing::task::Task,
+    pub(crate) standing: standing::Task,
     /// The sizes of the applied entries, and the last entry that an earlier run has applied.
     pub(crate) log_sizes: (Arc<LogSizes>, u64),
 }
@@ -52,7 +53,7 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
 
     node.spawn(membership::watch(weak(), election_timeout));
     node.spawn(standing.run(node));
-    node.spawn(crate::lifecycle::guest::watch_runtime(weak()));
+    node.spawn(runtime::watch(weak()));
     node.spawn(availability::monitor(weak()));
     node.spawn(membership::priority::watch(weak()));
     node.spawn(quota::watch_own(weak()));

@@ -10,8 +10,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use d_engine_core::{KvCommand, StateMachine};
 
-pub(crate) use crate::data_dir::files::SHORT_JUMP;
 use crate::data_dir::restore_marker;
+pub(crate) use crate::file_names::SHORT_JUMP;
 use crate::node_core::NodeCore;
 
 /// No jump goes further, so that revisions stay exact as JavaScript numbers (below 2⁵³). The clock reaches it in 2112.

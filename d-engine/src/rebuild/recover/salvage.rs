@@ -17,11 +17,11 @@ use super::{CHUNK_BYTES, Survivor, not_recoverable};
 use crate::apply::last_applied::apply_and_advance;
 use crate::backend::has_sled_log;
 use crate::damage::{Marker, Stage, is_damage, unless_panic};
-use crate::data_dir::files::{self, LOG};
 use crate::data_dir::machine_name;
 use crate::data_dir::seal::{SEAL, is_sealed};
 use crate::data_dir::stale::{self, KV};
 use crate::data_dir::volume;
+use crate::file_names::{self, LOG};
 use crate::lifecycle::belonging::claim_state;
 use crate::rebuild::replay::export;
 use crate::rebuild::scratch::Scratch;
@@ -216,7 +216,7 @@ impl Salvage {
     /// Opens new stores, and loads the stored state into them if all of it is readable and belongs to the cluster of `identity`.
     fn state(&self, identity: Option<Identity>) -> Result<(NodeStores, PathBuf), Error> {
         let is_state = |name: &str| {
-            files::role_of(name).is_none_or(|role| role == files::Role::State)
+            file_names::role_of(name).is_none_or(|role| role == file_names::Role::State)
                 && !name.starts_with('.')
                 && name != "lost+found"
         };

@@ -6,7 +6,7 @@ use d_engine_api::{ClientError, MemberStatus, MembershipError, Operation, Reason
 
 use super::{Action, Decision, Me, Memory, Phase};
 use crate::damage::Marker;
-use crate::data_dir::files::REPAIR;
+use crate::file_names::REPAIR;
 use crate::standing::survey::{Other, Survey};
 use crate::standing::{Layout, Standing};
 
@@ -182,7 +182,7 @@ pub(super) fn rejoin<'a>(
 }
 
 /// The standing after an operation has failed.
-pub(in crate::standing) fn refused(me: &Me<'_>, error: &ClientError) -> Standing {
+pub(crate) fn refused(me: &Me<'_>, error: &ClientError) -> Standing {
     match error {
         _ if me.marker.is_some() => will_rejoin(me, &format!("the leader has refused so far: {error}")),
         ClientError::Rejected { why: Reason::Membership(MembershipError::OtherDirectory { .. }) } => {

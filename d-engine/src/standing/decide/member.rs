@@ -74,7 +74,7 @@ pub(super) fn stay<'a>(
 
 impl Me<'_> {
     /// Whether emptied members of `cluster` may have founded this node's cluster by accident.
-    pub(in crate::standing) fn may_yield_to(&self, cluster: u128) -> bool {
+    pub(crate) fn may_yield_to(&self, cluster: u128) -> bool {
         is_founded_after(self.status.cluster, cluster) && !self.expected.is_some_and(Expected::is_declared)
     }
 }

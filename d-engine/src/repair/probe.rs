@@ -46,7 +46,7 @@ pub(super) async fn listen(
     let service = Arc::new(notice.service(config).unwrap_or_else(starting));
     notice.hide().await;
     let Some(listener) = open_listeners(&mut config.clone()).await? else { return Ok(Vec::new()) };
-    let (members, listed) = (Arc::new(Mutex::new(BTreeMap::new())), super::Layout::of(config));
+    let (members, listed) = (Arc::new(Mutex::new(BTreeMap::new())), crate::standing::Layout::of(config));
     let noted = Arc::clone(&members);
     let note = move |hello: Hello| {
         // Listed nodes are asked directly, and may be empty themselves: a node with `cluster.id` names that cluster from the start.

@@ -8,15 +8,15 @@ use d_engine_api::NodeStatus;
 use d_engine_core::{HardState, Identity};
 use d_engine_raft::NodeId;
 
-use super::decide::{Action, Me, Memory, Phase, decide};
-use super::survey::Others;
-use super::{Layout, Standing};
 use crate::config::IdOrigin;
 use crate::damage::unless_panic;
 use crate::data_dir::{quarantine, repair_marker::read_marker};
 use crate::error::{StartupStep, blocking};
 use crate::lifecycle::{recovery::boot, start::Setup};
 use crate::repair::RepairNotice;
+use crate::standing::decide::{Action, Me, Memory, Phase, decide};
+use crate::standing::survey::Others;
+use crate::standing::{Layout, Standing};
 use crate::{NodeConfig, StartupError};
 
 /// Returns the configuration to run with. A member asks no other node.

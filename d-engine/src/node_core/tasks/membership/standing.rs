@@ -1,7 +1,6 @@
 //! Surveys, decides and acts for a running node. A member that follows a leader surveys only after its start and after a foreign call.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use d_engine_api::{FailureKind, Operation};
@@ -9,14 +8,13 @@ use d_engine_core::directory::OpenDirectory;
 use d_engine_raft::Role;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::decide::{Action, Me, Memory, Phase, decide, refused};
-use super::survey::{Others, Survey};
-use super::{Layout, Standing};
 use crate::damage::{Damage, Marker, Method, reached};
 use crate::data_dir::{identity_file::Expected, second_cluster};
 use crate::node_core::NodeCore;
 use crate::node_core::tasks::{membership::promotion, running};
-use crate::util::sync::lock;
+use crate::standing::decide::{Action, Me, Memory, Phase, decide, refused};
+use crate::standing::survey::{Others, Survey};
+use crate::standing::{Layout, Standing};
 use crate::util::threads::spawn_blocking;
 
 const INTERVAL_MAX: Duration = Duration::from_millis(500);
@@ -35,7 +33,7 @@ pub(crate) struct Task {
 impl Task {
     pub(crate) fn run(mut self, node: &Arc<NodeCore>) -> impl Future<Output = ()> + use<> {
         if let Some(expected) = &self.expected {
-            *lock(&node.standing.standing) = Standing::Waiting(expected.waiting(&node.config.node.data_dir));
+            node.standing.replace(Standing::Waiting(expected.waiting(&node.config.node.data_dir)));
         }
         self.others.add(self.marker.iter().flat_map(|marker| marker.peers.clone()));
         let (mut must_ask_seeds, weak, started) = (node.config.has_seeds(), Arc::downgrade(node), Instant::now());
@@ -151,10 +149,8 @@ impl Task {
     }
 
     async fn publish(&self, node: &NodeCore, standing: Standing) {
-        let before = std::mem::replace(&mut *lock(&node.standing.standing), standing.clone());
-        let is_out = matches!(standing, Standing::Removed(_) | Standing::Superseded(_));
-        node.standing.is_out.store(is_out, Ordering::SeqCst);
-        if is_out {
+        let before = node.standing.replace(standing.clone());
+        if node.standing.exclusion().is_some() {
             node.end_watches();
         }
         match (&standing, &before) {
