@@ -10,6 +10,7 @@
 //! pages before the header refers to them. Only the header is overwritten in place, which requires that a sector is written
 //! atomically.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -54,6 +55,8 @@ pub(crate) struct Status {
     /// One bit for each page that has been read intact or written since the file was opened. Only such pages can be in redb's cache,
     /// and only they are sure to match their checksums: any other may be a free page that was never written, or was torn by a crash.
     pub(crate) seen: Mutex<Vec<u64>>,
+    /// The checksums of the pages that were written since the last fsync. Writing them by group saves a system call per page.
+    pub(crate) unwritten: Arc<Mutex<BTreeMap<u64, [u8; CHECKSUM]>>>,
 }
 
 impl Status {
@@ -96,10 +99,12 @@ impl StorageBackend for Pages {
     fn set_len(&self, bytes: u64) -> Result<(), BackendError> {
         let (file, pages) = (self.writable()?, whole_pages(bytes)?);
         self.status.forget_from(pages);
+        unpoisoned(self.status.unwritten.lock()).split_off(&pages);
         file.set_len(file_bytes(pages))
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
+        self.write_checksums()?;
         self.writable()?.sync_data()
     }
 
@@ -112,7 +117,7 @@ impl StorageBackend for Pages {
             let mut stored = [0; PAGE];
             let stored = &mut stored[..pages.len() / PAGE * CHECKSUM];
             self.read_file(page_at(first), pages)?;
-            self.read_file(checksum_at(first), stored)?;
+            self.read_checksums(first, stored)?;
             for ((number, page), stored) in (first..).zip(pages.chunks(PAGE)).zip(stored.chunks(CHECKSUM)) {
                 if sum(number, page) != stored {
                     return Err(self.damaged(&format!("checksum mismatch in the page at offset {}", page_at(number))));
@@ -130,10 +135,11 @@ impl StorageBackend for Pages {
         let file = self.writable()?;
         for (first, part) in runs(offset, data.len())? {
             let pages = &data[part];
-            let sums: Vec<u8> =
-                (first..).zip(pages.chunks(PAGE)).flat_map(|(number, page)| sum(number, page)).collect();
             file.write(page_at(first), pages)?;
-            file.write(checksum_at(first), &sums)?;
+            for (number, page) in (first..).zip(pages.chunks(PAGE)) {
+                let sum = sum(number, page);
+                unpoisoned(self.status.unwritten.lock()).insert(number, sum);
+            }
             self.status.note_seen(first, pages.len());
         }
         Ok(())
@@ -146,7 +152,8 @@ impl Pages {
     pub(crate) fn scrub(&self, step: usize) -> Scrubbed {
         let Some(seen) = unpoisoned(self.status.seen.lock()).get(step).copied() else { return Scrubbed::End };
         // With a status of its own, so that the damage is not recorded as redb's.
-        let status = Arc::new(Status { path: self.status.path.clone(), ..Status::default() });
+        let unwritten = Arc::clone(&self.status.unwritten);
+        let status = Arc::new(Status { path: self.status.path.clone(), unwritten, ..Status::default() });
         let (reader, mut page) = (Self { file: Arc::clone(&self.file), status }, [0; PAGE]);
         let numbers = (0..WORD).filter(|bit| seen >> bit & 1 == 1).map(|bit| (step * WORD + bit) as u64);
         let header = if step == 0 { reader.read_header(&mut []) } else { Ok(()) };
@@ -157,6 +164,30 @@ impl Pages {
                 None => format!("{}: the read failed: {error}", self.status.path.display()),
             })),
         }
+    }
+
+    /// Fills `out` with the current checksums of adjacent pages in one group.
+    fn read_checksums(&self, first: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        // Before the file is read, because a concurrent fsync moves them there.
+        let pages = first..first + (out.len() / CHECKSUM) as u64;
+        let newer: Vec<_> =
+            unpoisoned(self.status.unwritten.lock()).range(pages).map(|(page, sum)| (*page, *sum)).collect();
+        self.read_file(checksum_at(first), out)?;
+        newer.into_iter().for_each(|(page, sum)| out.as_chunks_mut().0[(page - first) as usize] = sum);
+        Ok(())
+    }
+
+    /// Writes the pending checksums. Only the thread that writes pages calls this.
+    fn write_checksums(&self) -> Result<(), BackendError> {
+        let pages: Vec<u64> = unpoisoned(self.status.unwritten.lock()).keys().copied().collect();
+        for group in pages.chunk_by(|one, other| one / GROUP == other / GROUP) {
+            let (first, last) = (group[0], group[group.len() - 1]);
+            let mut sums = vec![0; (last - first + 1) as usize * CHECKSUM];
+            self.read_checksums(first, &mut sums)?;
+            self.writable()?.write(checksum_at(first), &sums)?;
+        }
+        unpoisoned(self.status.unwritten.lock()).clear();
+        Ok(())
     }
 
     fn read_header(&self, out: &mut [u8]) -> Result<(), BackendError> {
