@@ -17,6 +17,8 @@ type Table<'a> = redb::Table<'a, Slice, Slice>;
 pub(crate) type Pair = (Bytes, Bytes);
 
 const TABLE: TableDefinition<'_, Slice, Slice> = TableDefinition::new("pairs");
+/// After this many new keys in a row, a commit checks whether the next ones are adjacent, as those of a queue or a bulk load are.
+const RUN_MIN: usize = 32;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Settings {
@@ -85,13 +87,19 @@ impl Tree {
         self.database.commit(|table| append(table, sorted))
     }
 
+    /// Commits changes that are in ascending key order.
     pub(crate) fn apply(&self, changes: &[Change]) -> Result<Self> {
         self.database.commit(|table| {
-            for (key, value) in changes {
-                match value {
-                    Some(value) => table.insert(&key[..], &value[..])?,
-                    None => table.remove(&key[..])?,
+            let (mut rest, mut new_keys) = (changes, 0);
+            while let Some((key, value)) = rest.split_off_first() {
+                let is_new = match value {
+                    Some(value) => table.insert(&key[..], &value[..])?.is_none(),
+                    None => table.remove(&key[..]).map(|_| false)?,
                 };
+                new_keys = if is_new { new_keys + 1 } else { 0 };
+                if new_keys == RUN_MIN {
+                    (rest, new_keys) = (&rest[insert_run(table, key, rest)?..], 0);
+                }
             }
             Ok(())
         })
@@ -118,6 +126,19 @@ fn append(table: &mut Table<'_>, sorted: &[Pair]) -> Result<(), redb::Error> {
         end.insert_before(&key[..], &value[..])?;
     }
     Ok(end.close()?)
+}
+
+/// Like [`append`], for the leading puts that fall between `after` and the next stored key. Returns how many it has inserted.
+fn insert_run(table: &mut Table<'_>, after: &[u8], sorted: &[Change]) -> Result<usize, redb::Error> {
+    let mut gap = table.upper_bound_mut(Bound::Included(after))?;
+    let end = gap.peek_next()?.map_or(sorted.len(), |(next, _)| sorted.partition_point(|(key, _)| key < next.value()));
+    let mut inserted = 0;
+    for (key, value) in sorted[..end].iter().map_while(|(key, value)| Some((key, value.as_ref()?))) {
+        gap.insert_before(&key[..], &value[..])?;
+        inserted += 1;
+    }
+    gap.close()?;
+    Ok(inserted)
 }
 
 impl Database {

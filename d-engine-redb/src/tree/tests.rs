@@ -180,3 +180,28 @@ fn a_newer_format_is_unsupported_and_not_corrupt() {
     checksum.copy_from_slice(&d_engine_core::checksum(&[&[0; 8], header]).to_le_bytes());
     assert!(matches!(contents(Disk::with(file), settings(true)), Err(Error::Unsupported { .. })));
 }
+
+#[test]
+fn runs_of_new_keys_match_a_model() {
+    let mut tree = Tree::create(Disk::with(Vec::new()), PathBuf::new(), settings(false), &[]).unwrap();
+    let (mut model, mut random) = (BTreeMap::new(), fastrand::Rng::with_seed(1));
+    for step in 0..12 {
+        let keys = (random.usize(..3_000)..).step_by([1, 1, 50][step % 3]).take(400);
+        let value = Bytes::from(step.to_string());
+        let changes: Vec<Change> =
+            keys.map(|n| (format!("{n:08}").into(), (random.u8(..100) > 0).then(|| value.clone()))).collect();
+        tree = tree.apply(&changes).unwrap();
+        model.extend(changes);
+        let expected = model.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?)));
+        assert!(tree.pairs(KeyRange::ALL).unwrap().map(Result::unwrap).eq(expected), "step {step}");
+    }
+}
+
+#[test]
+fn ascending_keys_fill_their_pages() {
+    let tree =
+        Tree::create(Disk::with(Vec::new()), PathBuf::new(), settings(false), &[("z".into(), "z".into())]).unwrap();
+    let changes: Vec<Change> = numbered(2_000, 184).into_iter().map(|(key, value)| (key, Some(value))).collect();
+    let leaves = tree.apply(&changes).unwrap().table.stats().unwrap().leaf_pages();
+    assert!(leaves < 130, "{leaves} leaves for 100 pages of data");
+}
