@@ -13,6 +13,7 @@ use d_engine_core::{Direction, Error, KeyRange, Result, WriteBatch};
 use crate::changed::Changed;
 use crate::directory::Directory;
 use crate::layers::Layers;
+use crate::recent::{AMPLE_SPACE, Recent};
 use crate::tree::Tree;
 use crate::unpoisoned;
 
@@ -212,7 +213,8 @@ impl Writer<'_> {
         self.commits.directory.check_space(recent.disk_bytes())?;
         self.state.running = Some((Instant::now(), recent.fullness(self.commits.bytes_max)));
         let (frozen, tree) = (Some(Arc::clone(&layers.recent)), Arc::clone(&layers.tree));
-        self.publish(Layers { recent: Arc::default(), frozen, tree });
+        let next = Recent::new(self.commits.directory.check_space(AMPLE_SPACE).is_ok());
+        self.publish(Layers { recent: Arc::new(next.into()), frozen, tree });
         Ok(true)
     }
 

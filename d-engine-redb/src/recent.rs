@@ -13,6 +13,8 @@ use crate::pages::PAGE;
 /// A commit is due at either of these limits. Each key can cost a page, so they also bound the duration of a commit.
 const KEYS_MAX: usize = 8192;
 const BYTES_MAX: usize = 16 << 20;
+/// With this much free space, a commit takes three times as many keys. More of them then share a page, which saves CPU time.
+pub(crate) const AMPLE_SPACE: u64 = 1 << 30;
 /// Scans that have stepped over this many deletions have cost about as much as a commit, which removes them.
 const SKIPPED_MAX: usize = 1 << 16;
 /// The memory that a write occupies in addition to its key and value.
@@ -29,9 +31,14 @@ pub(crate) struct Recent {
     batches: u64,
     bytes: usize,
     skipped: AtomicUsize,
+    has_ample_space: bool,
 }
 
 impl Recent {
+    pub(crate) fn new(has_ample_space: bool) -> Self {
+        Self { has_ample_space, ..Self::default() }
+    }
+
     pub(crate) fn add(&mut self, batch: WriteBatch) {
         self.batches += 1;
         for op in batch.ops {
@@ -55,7 +62,8 @@ impl Recent {
 
     /// The share of its limit that the buffer has reached. A commit is due at 1.
     pub(crate) fn fullness(&self, bytes_max: usize) -> f64 {
-        (self.versions.len() as f64 / KEYS_MAX as f64).max(self.bytes as f64 / bytes_max as f64)
+        let keys_max = if self.has_ample_space { 3 * KEYS_MAX } else { KEYS_MAX };
+        (self.versions.len() as f64 / keys_max as f64).max(self.bytes as f64 / bytes_max as f64)
     }
 
     /// Whether a commit would pay for itself in faster scans. If so, the count starts again.
@@ -123,6 +131,18 @@ pub(crate) fn next<I: DoubleEndedIterator>(items: &mut I, direction: Direction) 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_full_buffer_leaves_room_for_deletes_and_is_smaller_if_space_is_short() {
+        for (has_ample_space, keys) in [(false, 8_192), (true, 24_576)] {
+            let mut recent = Recent::new(has_ample_space);
+            while recent.fullness(BYTES_MAX) < 1.0 {
+                recent.add(WriteBatch { ops: vec![WriteOp::Put(recent.latest().to_string().into(), Bytes::new())] });
+            }
+            assert_eq!(recent.latest(), keys);
+            assert!(!recent.is_overfull() && 4 * recent.disk_bytes() < AMPLE_SPACE);
+        }
+    }
 
     #[test]
     fn either_many_keys_or_many_bytes_make_the_buffer_overfull() {

@@ -26,8 +26,8 @@ const REWRITE_BYTES_MIN: u64 = 4 << 20;
 
 /// A [`KvStore`] on redb, for data that may be larger than memory. [`Redb`](crate::Redb) opens it.
 ///
-/// Writes are collected in memory, and committed by [`flush`](KvStore::flush) or in the background once they reach 8,192 keys or
-/// 16 MiB, less with a small cache. On a full disk, they can reach four times as much before a write fails.
+/// Writes are collected in memory, and committed by [`flush`](KvStore::flush) or in the background once they reach 24,576 keys or
+/// 16 MiB, less with a small cache or little free space. On a full disk, they can reach 32,768 keys or 64 MiB before a write fails.
 /// [`replace_all`](KvStore::replace_all) streams the pairs into a new file. Dropping the store flushes it.
 pub struct RedbKvStore {
     commits: Arc<Commits>,
