@@ -39,6 +39,7 @@ mod journal;
 mod kv_store;
 mod log_store;
 mod meta_store;
+mod scan;
 mod trees;
 
 pub use backend::Sled;

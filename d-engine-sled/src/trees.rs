@@ -1,6 +1,7 @@
 //! The data in one sled database: the trees of each generation, and the number of the current one.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
@@ -12,6 +13,7 @@ use sled::Tree;
 use crate::database::Database;
 use crate::generation::{self, Generation};
 use crate::journal::Journal;
+use crate::scan::Scan;
 
 const META: &str = "meta";
 const GENERATION: &str = "generation";
@@ -27,6 +29,8 @@ pub(crate) struct Trees {
     // Trees before the database: its last handle closes sled. Held exclusively while a batch is applied, so that scans
     // see whole batches.
     current: RwLock<Generation>,
+    /// How often `current` has been held exclusively.
+    writes: AtomicU64,
     meta: Tree,
     journal: Journal,
     writer: Mutex<()>,
@@ -54,6 +58,7 @@ impl Trees {
         let journal = Journal::open(&database, |(key, stored)| current.apply(&database, key, stored.as_ref()))?;
         Ok(Self {
             current: RwLock::new(current),
+            writes: AtomicU64::new(0),
             meta,
             journal,
             writer: Mutex::new(()),
@@ -71,7 +76,12 @@ impl Trees {
         if asked.elapsed() > WAIT_MAX {
             *lock(&self.congested_until) = Instant::now() + CONGESTED_FOR;
         }
+        self.writes.fetch_add(1, Ordering::Relaxed);
         current
+    }
+
+    fn writes(&self) -> u64 {
+        self.writes.load(Ordering::Relaxed)
     }
 
     fn lock_writer(&self) -> Result<MutexGuard<'_, ()>> {
@@ -114,18 +124,22 @@ impl KvStore for Trees {
         if range.is_empty() {
             return Ok(Vec::new());
         }
-        let (current, mut found, mut size) = (self.current(), Vec::new(), 0);
-        let mut items = current.data.range::<&[u8], _>((range.start, range.end));
-        while found.len() < limit
-            && size < bytes.max(1)
-            && let Some(item) = if direction == Direction::Forward { items.next() } else { items.next_back() }
-        {
-            let (key, stored) = item.map_err(|error| self.database.error("reading a range", error))?;
-            let value = current.decode(&self.database, &stored)?;
-            size += key.len() + value.len();
-            found.push((Bytes::copy_from_slice(&key), value));
+        // Loading pages can take long, so the first attempt lets writes in between two pairs. If one does get in, the pairs are read
+        // again under the lock, now from the cache.
+        let mut current = self.current();
+        let (mut scan, number, writes) =
+            (Scan::new(&current, range, limit, bytes, direction), current.number, self.writes());
+        while current.number == number {
+            match scan.advance(&current, &self.database) {
+                Ok(true) => drop(current),
+                ended if self.writes() == writes => return ended.map(|_| scan.found),
+                _ => break,
+            }
+            current = self.current();
         }
-        Ok(found)
+        let mut scan = Scan::new(&current, range, limit, bytes, direction);
+        while scan.advance(&current, &self.database)? {}
+        Ok(scan.found)
     }
 
     fn write(&self, batch: WriteBatch) -> Result<(), Error> {
