@@ -11,8 +11,8 @@ use rocksdb::{DB, Error, Snapshot};
 
 /// Keys whose time shows whether the others are in memory.
 const PROBED: usize = 8;
-/// A key that takes longer was not in the block cache.
-const CACHED_MAX: Duration = Duration::from_micros(20);
+/// A key that takes longer has come from the disk. One from the page cache takes up to half as long, and is not worth a thread.
+const CACHED_MAX: Duration = Duration::from_micros(50);
 /// Keys of one thread, at least: starting it takes about as long as one read from the disk.
 const SHARE_MIN: usize = 8;
 /// Reads that the disk gets at once. Not the number of cores: the threads mostly wait.
