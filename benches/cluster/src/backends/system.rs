@@ -45,12 +45,14 @@ impl System {
         Processes::start(&self.program, dir, 3, &self.settings().each_ref().map(String::as_str)).await
     }
 
-    fn settings(&self) -> [String; 3] {
+    fn settings(&self) -> [String; 4] {
         [
             format!("storage.engine={}", name(&self.kind)),
             format!("cluster.allow_unsafe_voters={}", self.kind == Kind::Mem),
             // A long pause should appear in the figures instead of ending the run.
             "limits.request_timeout_ms=60000".to_owned(),
+            // The daily scrub first runs after a minute, and would be charged to whichever request is being measured then.
+            "repair.scrub_interval_ms=0".to_owned(),
         ]
     }
 }
