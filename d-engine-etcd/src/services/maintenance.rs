@@ -154,8 +154,8 @@ pub(crate) fn snapshot(
     _: Messages<pb::SnapshotRequest>,
 ) -> Messages<Extended<pb::SnapshotResponse, SnapshotAdditions>> {
     let chunks = async move {
-        let (file, scratch, revision) = write_snapshot(&call).await?;
-        let (header, len) = (call.header(revision), file.metadata().map_err(failed)?.len());
+        let ((file, len), scratch, revision) = write_snapshot(&call).await?;
+        let header = call.header(revision);
         let next = move |(call, mut file, scratch, left): (Call, File, Scratch, u64)| async move {
             if left == 0 {
                 return Ok(None);
@@ -175,7 +175,8 @@ pub(crate) fn snapshot(
     stream::once(chunks).try_flatten().map_ok(with_version).boxed()
 }
 
-async fn write_snapshot(call: &Call) -> Result<(File, Scratch, u64)> {
+/// Returns the file with the length of the snapshot, its guard, and the revision.
+async fn write_snapshot(call: &Call) -> Result<((File, u64), Scratch, u64)> {
     call.revisions(ReadMode::Linearizable).await?;
     let audited = call.caller.check_download().await.map_err(|error| call.status_of(error))?;
     // The backup permission covers every key and lease, although it allows no other read.
@@ -195,7 +196,7 @@ async fn write_snapshot(call: &Call) -> Result<(File, Scratch, u64)> {
         writer = on_disk(call, move || page.iter().try_for_each(|kv| writer.key(kv)).map(|()| writer)).await?;
     }
     leases.into_iter().for_each(|(id, seconds)| writer.lease(id, seconds));
-    let file = on_disk(call, move || writer.finish(etcd_revision(revision))).await?;
+    let file = on_disk(call, move || writer.finish_in_place(etcd_revision(revision))).await?;
     audited.finish(&Ok(()));
     Ok((file, scratch, revision))
 }

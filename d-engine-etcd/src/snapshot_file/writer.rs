@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufWriter, Seek as _, Write as _};
+use std::io::{self, BufWriter, Seek as _, SeekFrom, Write as _};
 
+use d_engine_core::snapshot::Steady;
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
@@ -21,7 +22,7 @@ use crate::proto::mvccpb::KeyValue;
 /// final length; memory holds 24 bytes for each key, and no values.
 #[derive(Debug)]
 pub struct Writer {
-    spool: BufWriter<File>,
+    spool: BufWriter<Steady<File>>,
     spool_len: u64,
     records: Vec<Spooled>,
     leases: BTreeMap<i64, i64>,
@@ -45,7 +46,12 @@ impl Writer {
             file.set_len(0)?;
         }
         file.rewind()?;
-        Ok(Self { spool: BufWriter::new(file), spool_len: 0, records: Vec::new(), leases: BTreeMap::new() })
+        Ok(Self {
+            spool: BufWriter::new(Steady::new(file)),
+            spool_len: 0,
+            records: Vec::new(),
+            leases: BTreeMap::new(),
+        })
     }
 
     /// Adds a key, with etcd's revisions. Keys may come in any order, each once.
@@ -75,13 +81,25 @@ impl Writer {
     /// # Errors
     /// Those of the file; `InvalidInput` if a key was changed after `revision`.
     pub fn finish(self, revision: i64) -> io::Result<File> {
+        let (mut file, len) = self.finish_in_place(revision)?;
+        let start = file.stream_position()?;
+        for (offset, chunk_len) in chunks(len) {
+            write_at(&file, offset, &read_at(&file, start + offset, chunk_len)?)?;
+        }
+        file.set_len(len)?;
+        file.rewind()?;
+        Ok(file)
+    }
+
+    /// Like [`finish`](Self::finish), but leaves the snapshot behind the spool. Returns the file at its start, and its length.
+    pub(crate) fn finish_in_place(self, revision: i64) -> io::Result<(File, u64)> {
         let Self { spool, spool_len, mut records, leases } = self;
         records.sort_unstable();
         if let Some(last) = records.last().filter(|last| last.revision > revision) {
             let why = format!("a snapshot at revision {revision} cannot contain a key from revision {}", last.revision);
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         }
-        let file = spool.into_inner()?;
+        let file = spool.into_inner()?.into_inner();
         let mut database = TreeWriter::new(&file, spool_len);
 
         let transactions = records.chunk_by(|one, other| one.revision == other.revision);
@@ -104,20 +122,18 @@ impl Writer {
             database.bucket(name, [])?;
         }
         let len = database.finish()?;
-        move_to_front_and_hash(file, spool_len, len)
+        append_hash(file, spool_len, len)
     }
 }
 
-/// Leaves the `len` bytes from `start` on in the file, followed by their hash.
-fn move_to_front_and_hash(mut file: File, start: u64, len: u64) -> io::Result<File> {
+/// Appends the hash of the `len` bytes from `start` on. Returns the file at `start`, and the length including the hash.
+fn append_hash(mut file: File, start: u64, len: u64) -> io::Result<(File, u64)> {
     let mut hash = Sha256::new();
     for (offset, chunk_len) in chunks(len) {
-        let chunk = read_at(&file, start + offset, chunk_len)?;
-        hash.update(&chunk);
-        write_at(&file, offset, &chunk)?;
+        hash.update(read_at(&file, start + offset, chunk_len)?);
     }
-    file.set_len(len)?;
-    write_at(&file, len, &hash.finalize())?;
-    file.rewind()?;
-    Ok(file)
+    let hash = hash.finalize();
+    write_at(&file, start + len, &hash)?;
+    file.seek(SeekFrom::Start(start))?;
+    Ok((file, len + hash.len() as u64))
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use d_engine_api::SnapshotSource;
-use d_engine_core::snapshot::ChecksumWriter;
+use d_engine_core::snapshot::{ChecksumWriter, Steady};
 use d_engine_core::{Error, Result, SnapshotChecksum};
 
 use super::{Archive, ArchiveHead, END_MAGIC, named};
@@ -124,7 +124,7 @@ pub(super) struct ArchiveWriter {
     path: PathBuf,
     unfinished: PathBuf,
     /// Away once it is finished.
-    output: Option<ChecksumWriter<BufWriter<File>>>,
+    output: Option<ChecksumWriter<BufWriter<Steady<File>>>>,
     replace: bool,
 }
 
@@ -136,7 +136,7 @@ impl ArchiveWriter {
         remove_abandoned(parent(&path), &beginning);
         let unfinished = path.with_file_name(format!("{beginning}{}", std::process::id()));
         let file = create_locked(&unfinished).map_err(io_error("creating", &unfinished))?;
-        let output = Some(ChecksumWriter::new(BufWriter::new(file)));
+        let output = Some(ChecksumWriter::new(BufWriter::new(Steady::new(file))));
         let mut writer = Self { path, unfinished, output, replace: options.replace };
         writer.write(&head.encode()?)?;
         Ok(writer)
@@ -154,7 +154,7 @@ impl ArchiveWriter {
         let (mut output, checksum) = output.finish();
         let failed = |doing| io_error(doing, &self.unfinished);
         output.write_all(checksum.as_ref()).and_then(|()| output.write_all(&END_MAGIC)).map_err(failed("writing"))?;
-        let file = output.into_inner().map_err(|error| failed("writing")(error.into_error()))?;
+        let file = output.into_inner().map_err(|error| failed("writing")(error.into_error()))?.into_inner();
         file.sync_all().map_err(failed("syncing"))?;
         // On Windows, a lock also blocks reads through other handles.
         #[cfg(windows)]
