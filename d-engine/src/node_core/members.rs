@@ -233,7 +233,10 @@ pub(super) fn watch(node: &Arc<NodeCore>, dir: Option<OpenDirectory>) -> impl Fu
             node.members.reconcile(&status);
             let (before, facts) = (stored.clone(), node.members.facts(&status));
             drop(node);
-            let Some(dir) = dir.clone().filter(|_| facts != stored && is_regular) else { continue };
+            // A first contact is stored at once: it is the evidence that a restored member has run.
+            let has_met =
+                facts.iter().any(|new| new.level > 0 && stored.iter().all(|old| old.incarnation != new.incarnation));
+            let Some(dir) = dir.clone().filter(|_| facts != stored && (is_regular || has_met)) else { continue };
             match spawn_blocking(move || {
                 dir.within(|dir| data_dir::members::write(dir, &before, &facts)).map(|()| facts)
             })

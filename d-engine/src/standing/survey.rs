@@ -155,7 +155,7 @@ impl Others {
 }
 
 impl Survey {
-    fn of(&self, cluster: u128) -> impl Iterator<Item = &Other> {
+    pub(super) fn of(&self, cluster: u128) -> impl Iterator<Item = &Other> {
         self.responses.iter().filter(move |other| cluster != 0 && other.status().cluster == cluster)
     }
 

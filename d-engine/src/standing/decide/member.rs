@@ -24,13 +24,25 @@ pub(super) fn stay<'a>(
     for older in seen.callers.iter().filter(|it| me.may_yield_to(it.cluster)).filter_map(|it| seen.best_of(it.cluster))
     {
         let theirs = older.status();
-        if theirs.is_leader() && shares_members(me, theirs, me.config.raft.election_timeout_max_ms) {
+        let is_proven = |member: &MemberStatus| has_run(seen, theirs.cluster, member);
+        if theirs.is_leader() && shares_members(me, theirs, me.config.raft.election_timeout_max_ms, is_proven) {
             return (second_cluster(me, older), None);
-        } else if shares_members(me, theirs, 0) {
+        } else if shares_members(me, theirs, 0, is_proven) {
             let why = format!(
                 "node {} at {} lists node {id} as a member of the older cluster {:032x}. If that cluster elects a leader, \
                  node {id} stops serving; to prevent that, set cluster.id to {:032x}",
                 theirs.node, older.address, theirs.cluster, own.cluster
+            );
+            warnings.push(((theirs.cluster, true), why));
+        } else if shares_members(me, theirs, 0, |_| true) {
+            let why = format!(
+                "node {} at {} lists this node's address in the restored cluster {cluster:032x}, but has no record that the \
+                 restored members ran here, so node {id} keeps serving. If it has lost its data, restart it with `--set \
+                 cluster.id={cluster:032x}` and with its original volume, or with an empty data directory. Otherwise, \
+                 correct the address in that cluster",
+                theirs.node,
+                older.address,
+                cluster = theirs.cluster
             );
             warnings.push(((theirs.cluster, true), why));
         }
@@ -111,7 +123,12 @@ fn superseded<'a>(
 
 /// Whether `theirs` lists this node and at least half of our voters as voters at the same addresses, and has not heard from this node
 /// for `silent_ms_min`. The others may have returned to it. A smaller overlap means that an address was reused.
-fn shares_members(me: &Me<'_>, theirs: &NodeStatus, silent_ms_min: u64) -> bool {
+fn shares_members(
+    me: &Me<'_>,
+    theirs: &NodeStatus,
+    silent_ms_min: u64,
+    counts: impl Fn(&MemberStatus) -> bool,
+) -> bool {
     let own = &me.status;
     let is_shared = |ours: &&MemberStatus| {
         theirs.members.iter().any(|it| {
@@ -119,12 +136,21 @@ fn shares_members(me: &Me<'_>, theirs: &NodeStatus, silent_ms_min: u64) -> bool 
                 && (it.node == ours.node || me.config.given_id().is_none())
                 && !it.is_learner()
                 && (ours.node != own.node || it.silent_for_ms.is_none_or(|ms| ms >= silent_ms_min))
-                // A restore lists any address without asking the node there, and may be more recent than our cluster.
-                && it.incarnation != restored_incarnation(theirs.cluster, it.node)
+                && counts(it)
         })
     };
     let voters = || own.members.iter().filter(|member| !member.is_learner());
     me.namesake_in(own).as_ref().is_some_and(is_shared) && 2 * voters().filter(is_shared).count() >= voters().count()
+}
+
+/// Whether `member` is known to have run in `cluster`. A restore lists any address without asking the node there, and may be more
+/// recent than our cluster, so a restored member counts only once it has connected. The others remember that across restarts, and
+/// correct its address if it runs elsewhere.
+fn has_run(seen: &Survey, cluster: u128, member: &MemberStatus) -> bool {
+    let mut remembered = seen.of(cluster).flat_map(|other| &other.report.member_levels);
+    member.incarnation != restored_incarnation(cluster, member.node)
+        || member.silent_for_ms.is_some()
+        || remembered.any(|known| known.incarnation == member.incarnation)
 }
 
 fn second_cluster(me: &Me<'_>, leader: &Other) -> Standing {

@@ -1,6 +1,6 @@
 //! The decision on every combination of configuration, identity, marker and finding.
 
-use d_engine_api::{Hello, NodeReport};
+use d_engine_api::{Hello, MemberLevel, NodeReport};
 
 use super::*;
 use crate::data_dir::cluster_id::{founded, restored_incarnation};
@@ -192,4 +192,32 @@ async fn only_an_older_cluster_that_misses_these_very_members_stops_this_one() {
     assert!(!stops("alone", 0, |it| it.kind = "learner".into()));
     assert!(!stops("alone", 0, |it| it.silent_for_ms = Some(999)));
     assert!(!stops("alone", 0, |it| it.incarnation = restored_incarnation(OURS, 1)));
+}
+
+#[tokio::test]
+async fn a_restored_cluster_stops_this_one_only_if_the_restored_member_has_run() {
+    let (config, restored) = (config("derived"), restored_incarnation(OURS, 1));
+    let layout = Layout::of(&config);
+    let me = me(&config, &layout, founded(1, 1));
+    for (case, silent_for_ms, leader_knows, follower_knows, stops) in [
+        ("a mistyped address", None, 0, 0, false),
+        ("a memory of another directory", None, 12, 12, false),
+        ("the member runs elsewhere", Some(10), restored, restored, false),
+        ("it has responded to this leader", Some(60_000), 0, 0, true),
+        ("the leader remembers it", None, restored, 0, true),
+        ("a follower remembers it", None, 0, restored, true),
+    ] {
+        let remembering = |address, leads, incarnation| {
+            let entry = MemberStatus { silent_for_ms, ..member(1, "a:1", restored) };
+            let mut other = response(address, OURS, leads, [entry]);
+            other.report.member_levels.push(MemberLevel::new(1, incarnation, u32::from(incarnation != 0)));
+            other
+        };
+        let (mut seen, mut memory) = (survey(remembering("x:1", true, leader_knows)), Memory::default());
+        seen.responses.push(remembering("y:1", false, follower_knows));
+        let (standing, action) = decide(&me, &seen, &mut memory, Duration::ZERO);
+        assert_eq!(matches!(standing, Standing::SecondCluster(_)), stops, "{case}");
+        assert_eq!(matches!(action, Some(Action::Warn(why)) if why.contains("cluster.id")), !stops, "{case}");
+        assert!(decide(&me, &seen, &mut memory, Duration::ZERO).1.is_none(), "{case}: one warning is enough");
+    }
 }
