@@ -163,9 +163,7 @@ impl Shutdown {
         };
         let _ = tokio::time::timeout(FIRST_ACKNOWLEDGEMENT_MAX, acknowledged).await;
         let Some(to) = self.node.successor() else { return };
-        let within = Duration::from_millis(self.node.config.raft.election_timeout_max_ms);
-        let transferred = self.node.transfer(to, tokio::time::Instant::now() + within).await;
-        match transferred {
+        match self.node.transfer(to, tokio::time::Instant::now() + self.node.silence_max()).await {
             Ok(_) => tracing::info!(node = self.node.id(), to, "leadership transferred"),
             // The others elect a leader, a little later.
             Err(error) => tracing::info!(node = self.node.id(), to, %error, "leadership transfer failed"),

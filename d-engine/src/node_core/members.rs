@@ -12,10 +12,10 @@ use d_engine_core::directory::OpenDirectory;
 use d_engine_core::{Member, StoreLimits};
 use d_engine_raft::{NodeId, PeerStatus, Status};
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::NodeCore;
-use super::tasks::running;
+use super::tasks::Rounds;
 use crate::data_dir;
 use crate::util::sync::lock;
 use crate::util::threads::spawn_blocking;
@@ -206,11 +206,9 @@ pub(super) fn watch(node: &Arc<NodeCore>, dir: Option<OpenDirectory>) -> impl Fu
             .with(facts.node, |known| known.facts = if known.facts.is_first_hand { known.facts } else { *facts })
     });
     node.members.reconcile(&node.view.status());
-    let (weak, mut polled, mut poll_at) = (Arc::downgrade(node), None, Instant::now());
+    let (rounds, mut polled, mut poll_at) = (Rounds::of(node), None, Instant::now());
     async move {
-        loop {
-            sleep(SHORT_INTERVAL).await;
-            let Some(node) = running(&weak) else { return };
+        while let Some(node) = rounds.after(SHORT_INTERVAL).await {
             let (status, is_regular) = (node.view.status(), Instant::now() >= poll_at);
             node.members.reconcile(&status);
             let mut others = status.membership.members.clone();

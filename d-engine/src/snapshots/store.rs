@@ -196,6 +196,11 @@ impl SnapshotStore {
         self.shelf().kept.last().cloned()
     }
 
+    /// The last index in the newest snapshot, or 0.
+    pub(crate) fn newest_index(&self) -> u64 {
+        self.newest().map_or(0, |record| record.at().index)
+    }
+
     /// The newest snapshot and its file, which stays readable although the snapshot is removed meanwhile. `None` also as long
     /// as a damaged one has not been replaced: a replica that got an older one would need another right after it. A checkpoint has
     /// no such file.

@@ -1,7 +1,5 @@
 //! Whether the node can serve, for probes and load balancers.
 
-use std::time::Duration;
-
 use d_engine_raft::PeerStatus;
 
 use crate::node_core::NodeCore;
@@ -45,7 +43,6 @@ impl NodeCore {
 
     /// Whether a follower of this leader can be counted on: it responds, and stores the entries that it lacks.
     pub(crate) fn is_active(&self, peer: &PeerStatus) -> bool {
-        let silence_max = Duration::from_millis(self.config.raft.election_timeout_max_ms);
-        peer.silent_for.is_some_and(|time| time <= silence_max) && peer.stalled_for < self.config.stall_limit()
+        peer.silent_for.is_some_and(|time| time <= self.silence_max()) && peer.stalled_for < self.config.stall_limit()
     }
 }

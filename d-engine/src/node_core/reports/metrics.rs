@@ -124,7 +124,7 @@ impl NodeCore {
     fn report_consensus(&self, reporter: &mut Reporter, status: &Status) {
         // As in the status: consensus may not know yet what was applied.
         let applied = status.applied.max(self.applied());
-        let snapshot = self.snapshots.newest().map_or(0, |record| record.at().index);
+        let snapshot = self.snapshots.newest_index();
         for (metric, value) in [
             (&HAS_LEADER, status.leader.is_some().into()),
             (&IS_LEADER, (status.role == Role::Leader).into()),

@@ -181,7 +181,7 @@ impl NodeCore {
     /// Asks the leader's machine, linearizably; this node's own if no other leader answers.
     pub(crate) async fn ask_leader(&self, query: KvQuery) -> Result<(LogId, KvAnswer)> {
         if let Some(leader) = self.view.leader().filter(|leader| *leader != self.id()) {
-            let deadline = Instant::now() + Duration::from_millis(self.config.raft.election_timeout_max_ms);
+            let deadline = Instant::now() + self.silence_max();
             if let Some(reply) = self.transport.read(leader, query.encode(), deadline).await {
                 return answer_of(reply);
             }

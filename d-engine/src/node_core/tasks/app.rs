@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use crate::node_core::NodeCore;
 use crate::node_core::requests::app::App;
-use crate::node_core::tasks::running;
+use crate::node_core::tasks::{Rounds, running};
 use crate::transport::Attempt;
 
 /// The interval at which the leader checks whether a timer is due.
@@ -29,10 +29,9 @@ const INSTALL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Installs the application as soon as every member runs it, so that a later outage of one member does not block the first call.
 /// Afterwards, moves its commands to where all members want them.
-pub(super) async fn install_app(node: Weak<NodeCore>) {
-    let (mut is_blocked, mut ran_here) = (false, None);
-    loop {
-        let Some(node) = running(&node) else { return };
+pub(super) async fn install_app(mut rounds: Rounds) {
+    let (mut is_blocked, mut ran_here, mut pause) = (false, None, TIMER_INTERVAL);
+    while let Some(node) = rounds.every(pause).await {
         let Some(app) = &node.app else { return };
         if !app.is_installed() && node.local_status(app).await.is_ok_and(|status| status.active_version > 0) {
             app.is_installed.store(true, Ordering::Relaxed);
@@ -45,7 +44,7 @@ pub(super) async fn install_app(node: Weak<NodeCore>) {
         {
             ran_here = runs_here;
         }
-        let mut pause = if app.is_installed() { INSTALL_INTERVAL } else { TIMER_INTERVAL };
+        pause = if app.is_installed() { INSTALL_INTERVAL } else { TIMER_INTERVAL };
         if node.leads()
             && (if app.is_installed() { app.is_misplaced() } else { !is_blocked })
             && let Err(error) = node.install(app).await
@@ -57,16 +56,13 @@ pub(super) async fn install_app(node: Weak<NodeCore>) {
                 node.note_app_obstacle(app, why.to_string());
             }
         }
-        drop(node);
-        sleep(pause).await;
     }
 }
 
 /// Fires timers, and runs the steps of migrations.
 pub(super) async fn fire_timers(node: Weak<NodeCore>) {
     let mut commands = 1;
-    loop {
-        let Some(node) = running(&node) else { return };
+    while let Some(node) = running(&node) {
         let Some(app) = &node.app else { return };
         let has_more = match app.is_on_leader() {
             _ if !node.leads() => Ok(false),
@@ -96,13 +92,7 @@ pub(super) async fn fire_timers(node: Weak<NodeCore>) {
 async fn execute_due(node: &NodeCore, app: &App) -> Result<bool> {
     let task = match app.summary() {
         Some(summary) if summary.migrating_from.is_some() => Task::Migrate,
-        Some(summary)
-            if summary
-                .next_work_ms
-                .is_some_and(|at_ms| at_ms <= clocks::app_time_ms(node, app, clocks::wall_ms(node))) =>
-        {
-            Task::Tidy
-        }
+        Some(summary) if is_due(node, app, summary.next_work_ms) => Task::Tidy,
         _ => return Ok(false),
     };
     // A batch of slow timers can take longer than a request may.
@@ -114,12 +104,7 @@ async fn execute_due(node: &NodeCore, app: &App) -> Result<bool> {
 
 /// Proposes `commands` times to fire timers if one is due, and returns how many have fired.
 async fn fire_due(node: &NodeCore, app: &App, commands: usize) -> Result<usize> {
-    if node
-        .local_status(app)
-        .await?
-        .next_timer_ms
-        .is_none_or(|at_ms| at_ms > clocks::app_time_ms(node, app, clocks::wall_ms(node)))
-    {
+    if !is_due(node, app, node.local_status(app).await?.next_timer_ms) {
         return Ok(0);
     }
     let command = KvCommand::AppFire { stamp: Stamp::default(), app: app.name.clone() }.encode();
@@ -134,4 +119,8 @@ async fn fire_due(node: &NodeCore, app: &App, commands: usize) -> Result<usize> 
         }
     }
     Ok(total)
+}
+
+fn is_due(node: &NodeCore, app: &App, at_ms: Option<u64>) -> bool {
+    at_ms.is_some_and(|at_ms| at_ms <= clocks::app_time_ms(node, app, clocks::wall_ms(node)))
 }

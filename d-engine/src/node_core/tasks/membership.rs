@@ -7,21 +7,17 @@ mod problems;
 pub(crate) mod promotion;
 pub(crate) mod standing;
 
-use std::sync::Weak;
 use std::time::Duration;
 
 use d_engine_api::FailureKind;
 
-use crate::node_core::NodeCore;
-use crate::node_core::tasks::running;
+use crate::node_core::tasks::Rounds;
 use problems::Problems;
 
 /// Logs new problems, follows the members' addresses and promotions, and notices when this node is a duplicate.
-pub(super) async fn watch(node: Weak<NodeCore>, every: Duration) {
+pub(super) async fn watch(rounds: Rounds, every: Duration) {
     let mut problems = Problems::default();
-    loop {
-        tokio::time::sleep(every).await;
-        let Some(node) = running(&node) else { return };
+    while let Some(node) = rounds.after(every).await {
         if let Some(why) = node.transport.refused_as_duplicate().filter(|_| !node.view.has_failed()) {
             tracing::error!(%why, "this node has failed and is no longer participating in the cluster");
             node.events.report_failure(FailureKind::Duplicate, why);

@@ -48,36 +48,36 @@ pub(crate) struct Startup {
 /// Starts every background task. Returns the scrub's thread, which the caller must join.
 pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle<()>> {
     let Startup { stores, dir, store_dirs, has_restarted, standing, log_sizes } = startup;
-    let (weak, config) = (|| Arc::downgrade(node), &node.config);
-    let election_timeout = Duration::from_millis(config.raft.election_timeout_max_ms);
+    let (weak, rounds, config) = (|| Arc::downgrade(node), || Rounds::of(node), &node.config);
 
-    node.spawn(membership::watch(weak(), election_timeout));
+    node.spawn(membership::watch(rounds(), node.silence_max()));
     node.spawn(standing.run(node));
     node.spawn(runtime::watch(weak()));
     node.spawn(availability::monitor(weak()));
     node.spawn(membership::priority::watch(weak()));
-    node.spawn(quota::watch_own(weak()));
+    node.spawn(quota::watch_own(rounds()));
     node.spawn(members::watch(node, dir.clone()));
     if revision_bump::awaits_jump(node) {
-        node.spawn(revision_bump::jump(weak()));
+        node.spawn(revision_bump::jump(rounds()));
     }
     if node.app.is_some() {
-        node.spawn(app::install_app(weak()));
+        node.spawn(app::install_app(rounds()));
         node.spawn(app::fire_timers(weak()));
         node.spawn(app::threads::supervise(Arc::clone(node)));
-        node.spawn(app::clocks::watch(weak()));
+        node.spawn(app::clocks::watch(rounds()));
     }
 
     #[cfg(feature = "server")]
-    node.spawn(sampling::watch_space(weak()));
+    node.spawn(sampling::watch_space(rounds()));
 
     let (sizes, restored) = log_sizes;
     node.spawn(log_limit::measure_restored(node, Arc::clone(&sizes), restored));
-    node.spawn(log_limit::enforce(node, Arc::clone(&sizes)));
+    node.spawn(log_limit::enforce(rounds(), Arc::clone(&sizes), node.snapshots.newest_index()));
     if let Some(dir) = &dir {
         node.spawn(space::watch(node, dir.clone()));
-        node.spawn(space::relief::run(weak(), dir.clone(), sizes));
-        node.spawn(space::quorum::watch(weak()));
+        node.spawn(space::relief::run(rounds(), dir.clone(), sizes));
+        node.spawn(sampling::measure_storage(weak()));
+        node.spawn(space::quorum::watch(rounds()));
         node.spawn(directory::watch(weak(), dir.clone(), store_dirs));
     }
     let identity_file = config.node.identity_file.clone().filter(|_| dir.is_some());
@@ -88,7 +88,7 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
     node.spawn(checks::conduct_checks(weak()));
     node.spawn(checks::stop_reads_if_diverged(weak()));
     node.spawn(repair_stop::watch_unreadable_state(weak()));
-    node.spawn(repair_stop::retry_marker(weak()));
+    node.spawn(repair_stop::retry_marker(Arc::clone(&node.view), Arc::clone(&node.events)));
     if config.repair.check_interval_ms > 0 {
         node.spawn(checks::check_copies(weak(), Duration::from_millis(config.repair.check_interval_ms)));
     }
@@ -96,13 +96,10 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
         node.spawn(checks::check_after_restart(weak()));
     }
 
-    node.spawn(sampling::report_regularly(weak()));
-    node.spawn(sampling::report_stores(weak()));
-    if stores.is_some() {
-        node.spawn(sampling::measure_storage(weak()));
-    }
+    node.spawn(sampling::report_regularly(rounds()));
+    node.spawn(sampling::report_stores(rounds(), node.id()));
     if let Some(control) = node.access_control() {
-        node.spawn(access::floor::establish(weak()));
+        node.spawn(access::floor::establish(rounds()));
         node.spawn(credentials::expire_tokens(Arc::downgrade(&control)));
         if let Some(dir) = &dir {
             node.spawn(admin_recovery::serve(weak(), dir.clone()));
@@ -114,6 +111,29 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
 /// Returns the node unless it is stopping. A task holds it only while it works, so that the node can be dropped.
 pub(crate) fn running(node: &Weak<NodeCore>) -> Option<Arc<NodeCore>> {
     node.upgrade().filter(|node| node.events.takes_calls())
+}
+
+/// Paces a task that polls, and gives it the [running] node for one round at a time.
+pub(crate) struct Rounds {
+    node: Weak<NodeCore>,
+    has_begun: bool,
+}
+
+impl Rounds {
+    pub(crate) fn of(node: &Arc<NodeCore>) -> Self {
+        Self { node: Arc::downgrade(node), has_begun: false }
+    }
+
+    /// Begins the next round after `pause`.
+    pub(crate) async fn after(&self, pause: Duration) -> Option<Arc<NodeCore>> {
+        tokio::time::sleep(pause).await;
+        running(&self.node)
+    }
+
+    /// Like [`after`](Self::after), but begins the first round at once.
+    pub(crate) async fn every(&mut self, pause: Duration) -> Option<Arc<NodeCore>> {
+        if std::mem::replace(&mut self.has_begun, true) { self.after(pause).await } else { running(&self.node) }
+    }
 }
 
 impl NodeCore {

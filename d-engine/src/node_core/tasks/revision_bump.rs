@@ -4,7 +4,6 @@
 //! depend only on the archive either, which may be restored twice. So a restore only marks the state, and the first leader proposes the
 //! jump: to a number that follows the clock. A node serves no client until it has applied the jump.
 
-use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -13,6 +12,7 @@ use d_engine_core::{KvCommand, StateMachine};
 use crate::data_dir::restore_marker;
 pub(crate) use crate::file_names::SHORT_JUMP;
 use crate::node_core::NodeCore;
+use crate::node_core::tasks::Rounds;
 
 /// No jump goes further, so that revisions stay exact as JavaScript numbers (below 2⁵³). The clock reaches it in 2112.
 pub(crate) const JUMP_MAX: u64 = 1 << 52;
@@ -94,8 +94,8 @@ fn short_scale(now: Duration) -> Option<u64> {
 /// Proposes the jump whenever this node leads, until one is applied. Further jumps in the log have no effect.
 ///
 /// The members' feature levels need no check: an older version cannot open a restored state.
-pub(super) async fn jump(node: Weak<NodeCore>) {
-    while let Some(node) = node.upgrade() {
+pub(super) async fn jump(mut rounds: Rounds) {
+    while let Some(node) = rounds.every(CHECK_INTERVAL).await {
         let Ok(events) = node.serving() else { return };
         let Some(revision) = revision_before_jump(&node) else { return };
         if node.view.leader() == Some(node.id()) {
@@ -105,8 +105,6 @@ pub(super) async fn jump(node: Weak<NodeCore>) {
                 let _ = reply.await;
             }
         }
-        drop(node);
-        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 

@@ -1,6 +1,6 @@
 //! Asks the leader for the access floor of a node that cannot reach its own, or does not know it.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_api::admission::AccessState;
@@ -8,27 +8,26 @@ use d_engine_api::answer_of;
 use d_engine_core::command::AccessChange;
 use d_engine_core::{KvAnswer, KvCommand, KvQuery, LogId};
 use d_engine_raft::NodeId;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::apply::access_floor::Floor;
 use crate::node_core::NodeCore;
+use crate::node_core::tasks::Rounds;
 use crate::util::threads::spawn_blocking;
 
 /// Short, because clients of a new member wait for the result.
 const INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs until the node's access settings are current.
-pub(crate) async fn establish(node: Weak<NodeCore>) {
+pub(crate) async fn establish(mut rounds: Rounds) {
     let mut has_learned = false;
-    while let Some(node) = node.upgrade().filter(|node| node.access_state() != AccessState::Current) {
+    while let Some(node) = rounds.every(INTERVAL).await.filter(|node| node.access_state() != AccessState::Current) {
         match node.view.leader() {
             Some(leader) if leader != node.id() && !has_learned => has_learned = learn_floor(&node, leader).await,
             // An error: the next round tries again.
             Some(_) => _ = node.confirm_read(false).await,
             None => {}
         }
-        drop(node);
-        sleep(INTERVAL).await;
     }
 }
 

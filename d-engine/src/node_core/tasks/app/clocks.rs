@@ -4,7 +4,7 @@
 //! leader therefore stamps a command only if a majority of the voters, itself included, agree with its clock.
 
 use std::collections::BTreeMap;
-use std::sync::{RwLock, Weak};
+use std::sync::RwLock;
 use std::time::{Duration, UNIX_EPOCH};
 
 use d_engine_api::{ClientError, Result};
@@ -17,7 +17,7 @@ use futures_util::stream::FuturesUnordered;
 use crate::node_core::NodeCore;
 use crate::node_core::members;
 use crate::node_core::requests::app::{App, Shared};
-use crate::node_core::tasks::running;
+use crate::node_core::tasks::Rounds;
 use crate::util::clock::milliseconds;
 use crate::util::sync::{read_lock, write_lock};
 
@@ -96,10 +96,7 @@ async fn measure_clocks(core: &NodeCore, app: &App, is_urgent: bool) {
         known.needed = Some(others.len().div_ceil(2));
         known.offsets_ms.retain(|node, _| others.contains(node));
     }
-    let mut reports = FuturesUnordered::new();
-    for node in others {
-        reports.push(members::fetch(core, node));
-    }
+    let mut reports = FuturesUnordered::from_iter(others.into_iter().map(|node| members::fetch(core, node)));
     while let Some(report) = reports.next().await {
         if let Some((node, theirs)) = report.and_then(|report| Some((report.status.node, report.app.as_ref()?.time_ms)))
         {
@@ -131,16 +128,13 @@ fn skew_ms(own: u64, theirs: u64) -> u64 {
 }
 
 /// Keeps the leader's measurements current. A follower discards its own, because the voters may change before it leads again.
-pub(crate) async fn watch(node: Weak<NodeCore>) {
-    loop {
-        let Some(node) = running(&node) else { return };
+pub(crate) async fn watch(mut rounds: Rounds) {
+    while let Some(node) = rounds.every(MEASURE_INTERVAL).await {
         let Some(app) = &node.app else { return };
         if node.leads() {
             measure_clocks(&node, app, false).await;
         } else {
             *write_lock(&app.clocks.known) = Known::default();
         }
-        drop(node);
-        tokio::time::sleep(MEASURE_INTERVAL).await;
     }
 }

@@ -11,10 +11,12 @@ use tokio::time::{Instant, sleep};
 use super::is_majority;
 use crate::damage::{Damage, Marker, REREAD_INTERVAL, space_advice};
 use crate::data_dir::quarantine::{check_limit, has_room};
+use crate::event_loop::EventLoop;
 use crate::node_core::NodeCore;
 use crate::node_core::tasks::checks;
 use crate::snapshots::store::check::newest_bytes;
 use crate::util::threads::spawn_blocking;
+use crate::view::View;
 
 /// The longest time until damage that was left unrepaired is read again.
 pub(crate) const RETRY_MAX: Duration = Duration::from_secs(15 * 60);
@@ -46,7 +48,7 @@ pub(crate) async fn stop_for_repair(core: &Arc<NodeCore>, damage: Damage, why: S
     let Some(obstacle) = obstacle(core, damage, &why, rebuild).await else {
         if let Some(to) = core.successor() {
             // If this fails, the others elect a leader.
-            let _ = core.transfer(to, Instant::now() + election_timeout(core)).await;
+            let _ = core.transfer(to, Instant::now() + core.silence_max()).await;
         }
         let _ = spawn_blocking(move || node.events.report_damage(damage, why)).await;
         return "The node stops, and repairs itself when it starts again".to_owned();
@@ -77,7 +79,7 @@ async fn obstacle(core: &Arc<NodeCore>, damage: Damage, why: &str, rebuild: Rebu
         core.view.note_damage(Some(why.to_owned()));
     }
     let commit = core.view.status().commit;
-    sleep(2 * election_timeout(core)).await;
+    sleep(2 * core.silence_max()).await;
     let membership = core.view.status().membership;
     let others = membership.members.iter().filter(|member| member.node != core.id());
     let healthy = join_all(others.map(|member| if_healthy(core, member, commit))).await;
@@ -111,10 +113,6 @@ async fn if_healthy(core: &NodeCore, member: &Member, commit: u64) -> Option<u64
     (works && !stops_first).then_some(member.node)
 }
 
-fn election_timeout(core: &NodeCore) -> Duration {
-    Duration::from_millis(core.config.raft.election_timeout_max_ms)
-}
-
 /// Has the state checked again after a check could not read it, and stops the node if the damage lasts.
 pub(crate) async fn watch_unreadable_state(node: Weak<NodeCore>) {
     let Some(view) = node.upgrade().map(|node| Arc::clone(&node.view)) else { return };
@@ -144,10 +142,7 @@ pub(crate) async fn watch_unreadable_state(node: Weak<NodeCore>) {
 }
 
 /// Writes the marker of a node that has stopped while its disk was full, as soon as there is room.
-pub(crate) async fn retry_marker(node: Weak<NodeCore>) {
-    let Some((view, events)) = node.upgrade().map(|node| (Arc::clone(&node.view), Arc::clone(&node.events))) else {
-        return;
-    };
+pub(crate) async fn retry_marker(view: Arc<View>, events: Arc<EventLoop>) {
     view.failed().await;
     loop {
         let events = Arc::clone(&events);

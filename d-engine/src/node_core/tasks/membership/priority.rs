@@ -149,8 +149,7 @@ impl Priorities {
 pub(crate) async fn watch(node: Weak<NodeCore>) {
     let Some(mut leadership) = node.upgrade().map(|node| node.view.leadership()) else { return };
     let mut priorities = Priorities::default();
-    loop {
-        let Some(node) = running(&node) else { return };
+    while let Some(node) = running(&node) {
         leadership.mark_unchanged();
         let interval = priorities.follow(&node).await;
         drop(node);

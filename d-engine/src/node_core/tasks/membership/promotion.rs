@@ -3,7 +3,7 @@
 //! The leader records in the log that a learner is meant to vote ([`Promotions`](crate::view::promotions::Promotions)). Released
 //! versions do not, so the node that forwarded the request, and a learner that asked to join, also ask for the promotion.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_api::{ClientError, Operated, Operation, Result};
@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::event_loop::Refusal;
 use crate::node_core::requests::admin::{is_not_caught_up, is_passing};
-use crate::node_core::tasks::running;
+use crate::node_core::tasks::Rounds;
 use crate::node_core::{NodeCore, outcome_of_write};
 use crate::transport::Attempt;
 use crate::util::sync::lock;
@@ -97,7 +97,7 @@ pub(crate) async fn resume_promotions(core: &Arc<NodeCore>) {
         {
             let incarnation = Some(learner.incarnation);
             let promotion = Promotion { node, index, term: status.term, incarnation, recorded_at: None };
-            core.spawn(promotion.run(Arc::downgrade(core)));
+            core.spawn(promotion.run(Rounds::of(core)));
         }
     }
     let is_pending = move |record: &Record| {
@@ -116,7 +116,7 @@ pub(crate) fn promote_later(core: &Arc<NodeCore>, operation: &Operation, term: u
         && lock(&core.promotions).insert((node, done.index))
     {
         let promotion = Promotion { node, index: done.index, term, incarnation: None, recorded_at: None };
-        core.spawn(promotion.run(Arc::downgrade(core)));
+        core.spawn(promotion.run(Rounds::of(core)));
     }
 }
 
@@ -127,11 +127,9 @@ fn is_listed(learner: Learner, status: &Status) -> bool {
 }
 
 impl Promotion {
-    async fn run(mut self, core: Weak<NodeCore>) {
+    async fn run(mut self, rounds: Rounds) {
         let mut pause = CHECK_INTERVAL;
-        loop {
-            tokio::time::sleep(pause).await;
-            let Some(core) = running(&core) else { return };
+        while let Some(core) = rounds.after(pause).await {
             let Some(next) = self.step(&core).await else {
                 lock(&core.promotions).remove(&(self.node, self.index));
                 return;
@@ -186,7 +184,7 @@ impl Promotion {
     /// Keeps a record in the part of the log that follows the newest snapshot, so that a replica that installs the snapshot gets it.
     async fn keep_recorded(&mut self, core: &NodeCore, learner: Learner) {
         let recorded_at = core.view.promotions.recorded_at(learner).max(self.recorded_at);
-        let snapshot = core.snapshots.newest().map_or(0, |record| record.at().index);
+        let snapshot = core.snapshots.newest_index();
         if recorded_at.is_none_or(|index| index <= snapshot)
             && let Ok(Attempt::Done(index)) = record_promotion(core, learner, true, core.deadline()).await
         {

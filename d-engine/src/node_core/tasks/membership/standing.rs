@@ -6,12 +6,12 @@ use std::time::Duration;
 use d_engine_api::{FailureKind, Operation};
 use d_engine_core::directory::OpenDirectory;
 use d_engine_raft::Role;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::damage::{Damage, Marker, Method, reached};
 use crate::data_dir::{identity_file::Expected, second_cluster};
 use crate::node_core::NodeCore;
-use crate::node_core::tasks::{membership::promotion, running};
+use crate::node_core::tasks::{Rounds, membership::promotion};
 use crate::standing::decide::{Action, Me, Memory, Phase, decide, refused};
 use crate::standing::survey::{Others, Survey};
 use crate::standing::{Layout, Standing};
@@ -36,10 +36,10 @@ impl Task {
             node.standing.replace(Standing::Waiting(expected.waiting(&node.config.node.data_dir)));
         }
         self.others.add(self.marker.iter().flat_map(|marker| marker.peers.clone()));
-        let (mut must_ask_seeds, weak, started) = (node.config.has_seeds(), Arc::downgrade(node), Instant::now());
-        let (mut memory, mut commit, mut followed_at) = (Memory::default(), 0, started);
+        let (mut must_ask_seeds, mut rounds, started) = (node.config.has_seeds(), Rounds::of(node), Instant::now());
+        let (mut memory, mut commit, mut followed_at, mut pause) = (Memory::default(), 0, started, Duration::ZERO);
         async move {
-            while let Some(node) = running(&weak).filter(|node| node.view.status().role != Role::Failed) {
+            while let Some(node) = rounds.every(pause).await.filter(|node| node.view.status().role != Role::Failed) {
                 let (status, config, me) = (node.view.status(), &node.config, self.me(&node));
                 // A superseded node may well hear the leader, but it can commit nothing beyond its own replacement.
                 let is_named =
@@ -76,16 +76,12 @@ impl Task {
                 }
                 // A survey from before this node was welcomed may not list it.
                 if node.view.status().identity.cluster != status.identity.cluster {
+                    pause = Duration::ZERO;
                     continue;
                 }
                 while self.step(&node, &mut seen, &mut memory, started.elapsed()).await {}
-                let pause = if is_member {
-                    node.silence_max()
-                } else {
-                    Duration::from_millis(config.raft.election_timeout_min_ms / 2)
-                };
-                drop(node);
-                sleep(pause.min(INTERVAL_MAX)).await;
+                let eager = Duration::from_millis(config.raft.election_timeout_min_ms / 2);
+                pause = INTERVAL_MAX.min(if is_member { node.silence_max() } else { eager });
             }
         }
     }

@@ -10,11 +10,11 @@ use std::time::Duration;
 use d_engine_api::TransferProgress;
 use d_engine_core::{Entry, Error};
 use d_engine_raft::{Input, NodeId, PeerStatus};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::host::room::{Level, Room};
 use crate::node_core::NodeCore;
-use crate::node_core::tasks::running;
+use crate::node_core::tasks::Rounds;
 use crate::view::log_sizes::LogSizes;
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -35,7 +35,7 @@ pub(crate) fn measure_restored(
     sizes: Arc<LogSizes>,
     restored: u64,
 ) -> impl Future<Output = ()> + use<> {
-    let (view, mut next) = (Arc::clone(&node.view), snapshot_index(node) + 1);
+    let (view, mut next) = (Arc::clone(&node.view), node.snapshots.newest_index() + 1);
     async move {
         let mut bytes = 0;
         // A larger size is the log's own figure, which includes all of these entries.
@@ -54,16 +54,11 @@ pub(crate) fn measure_restored(
     }
 }
 
-/// Returns the task that enforces the limit.
-pub(crate) fn enforce(node: &Arc<NodeCore>, sizes: Arc<LogSizes>) -> impl Future<Output = ()> + use<> {
-    let (inherited, node) = (snapshot_index(node), Arc::downgrade(node));
+/// Enforces the limit. `inherited` is the last index in the snapshot that the node has started with.
+pub(crate) async fn enforce(rounds: Rounds, sizes: Arc<LogSizes>, inherited: u64) {
     let mut retention = Retention { sizes, inherited, followers: BTreeMap::new() };
-    async move {
-        loop {
-            sleep(INTERVAL).await;
-            let Some(node) = running(&node) else { return };
-            retention.review(&node);
-        }
+    while let Some(node) = rounds.after(INTERVAL).await {
+        retention.review(&node);
     }
 }
 
@@ -159,11 +154,6 @@ impl Follower {
         }
         (self.matched, self.sent) = (matched, sent);
     }
-}
-
-/// The last index in the newest snapshot, or 0.
-fn snapshot_index(node: &NodeCore) -> u64 {
-    node.snapshots.newest().map_or(0, |record| record.at().index)
 }
 
 #[cfg(test)]

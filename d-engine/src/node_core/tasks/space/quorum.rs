@@ -3,28 +3,24 @@
 //! A leader that is short of space hands over if the others can do without it. One whose quorum depends on a voter that is short of
 //! space rejects writes that add data, so that this voter keeps room for the deletes.
 
-use std::sync::Weak;
 use std::time::Duration;
 
 use d_engine_api::FailureKind;
 use d_engine_raft::{NodeId, has_quorum};
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::host::room::Level;
-use crate::node_core::NodeCore;
 use crate::node_core::members;
-use crate::node_core::tasks::running;
+use crate::node_core::tasks::Rounds;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// The pause after a failed transfer, during which no writes were accepted.
 const TRANSFER_PAUSE: Duration = Duration::from_secs(5);
 
-pub(crate) async fn watch(node: Weak<NodeCore>) {
+pub(crate) async fn watch(rounds: Rounds) {
     let mut transfer_at = Instant::now();
-    loop {
-        sleep(INTERVAL).await;
-        let Some(node) = running(&node) else { return };
+    while let Some(node) = rounds.after(INTERVAL).await {
         let status = node.view.status();
         let responds = |silent_for: Option<Duration>| silent_for.is_some_and(|time| time <= node.silence_max());
         let voters =

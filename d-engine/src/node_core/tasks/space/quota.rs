@@ -1,13 +1,12 @@
 //! Keeps a node's view of its quota up to date.
 
-use std::sync::Weak;
 use std::time::Duration;
 
 use d_engine_api::{Quota, Reason};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::node_core::NodeCore;
-use crate::node_core::tasks::running;
+use crate::node_core::tasks::Rounds;
 
 /// The interval at which a node checks its own memory.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -15,10 +14,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Follows the memory of this process. The leader also logs when the quota needs attention, is exceeded, or has room again.
-pub(crate) async fn watch_own(node: Weak<NodeCore>) {
+pub(crate) async fn watch_own(mut rounds: Rounds) {
     let (mut logged, mut quiet_until) = ((false, false), Instant::now());
-    loop {
-        let Some(node) = running(&node) else { return };
+    while let Some(node) = rounds.every(CHECK_INTERVAL).await {
         node.update_quota().await;
         if let Some(quota) = node.quota().filter(|_| node.view.leader() == Some(node.id())) {
             let state = (quota.needs_attention(), quota.is_exceeded());
@@ -27,8 +25,6 @@ pub(crate) async fn watch_own(node: Weak<NodeCore>) {
                 log_quota(&node, quota);
             }
         }
-        drop(node);
-        sleep(CHECK_INTERVAL).await;
     }
 }
 

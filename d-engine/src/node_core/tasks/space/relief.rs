@@ -1,6 +1,6 @@
 //! Frees disk space while there is little: takes snapshots early, so that the log can be purged, and removes the spare snapshot.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_core::directory::OpenDirectory;
@@ -10,7 +10,7 @@ use crate::apply::read_pool::job;
 use crate::data_dir::reserve;
 use crate::host::room::{Level, Room};
 use crate::node_core::NodeCore;
-use crate::node_core::tasks::running;
+use crate::node_core::tasks::Rounds;
 use crate::util::fs::size_on_disk;
 use crate::util::threads::spawn_blocking;
 use crate::view::log_sizes::LogSizes;
@@ -23,12 +23,10 @@ const SHORT_LOG_BYTES_MIN: u64 = 4 << 20;
 /// With `snapshot.kept` above its default, the operator wants the old snapshots.
 const KEPT_MAX: usize = 2;
 
-pub(crate) async fn run(node: Weak<NodeCore>, dir: OpenDirectory, sizes: Arc<LogSizes>) {
+pub(crate) async fn run(rounds: Rounds, dir: OpenDirectory, sizes: Arc<LogSizes>) {
     let mut previous = Attempt::default();
     let mut has_tried_in_shortage = false;
-    loop {
-        sleep(INTERVAL).await;
-        let Some(node) = running(&node) else { return };
+    while let Some(node) = rounds.after(INTERVAL).await {
         let room = node.view.space.room();
         has_tried_in_shortage &= room.level == Level::Short;
         if room.level == Level::Ample {
