@@ -18,7 +18,7 @@ use crate::config::parse_cluster_id;
 pub(crate) use crate::file_names::DAMAGED;
 pub(crate) use crate::file_names::REPAIR;
 use crate::file_names::REPAIR_CLUSTER;
-use crate::util::fs::{io_error, replace, sync_dir};
+use crate::util::fs::{read_optional, remove_file, replace};
 use crate::util::threads::catch;
 pub(crate) use confirm::{REREAD_INTERVAL, patience, read_patiently};
 pub(crate) use failed_apply::FailedApply;
@@ -129,15 +129,13 @@ impl Marker {
     /// Reads the marker of `dir`. One that is itself damaged demands the most thorough repair.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>> {
         let path = dir.join(REPAIR);
-        match fs::read(&path) {
-            Ok(bytes) => Ok(Some(
-                Self::decode(&String::from_utf8_lossy(&bytes)).map(|it| it.with_cluster(dir)).unwrap_or_else(|| {
-                    Self::new(Stage::Found(Damage::Lost), &format!("damaged data: {} cannot be parsed", path.display()))
-                }),
-            )),
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
-            Err(error) => Err(io_error("reading", &path)(error)),
-        }
+        let Some(bytes) = read_optional(&path)? else { return Ok(None) };
+        Ok(Some(match Self::decode(&String::from_utf8_lossy(&bytes)) {
+            Some(marker) => marker.with_cluster(dir),
+            None => {
+                Self::new(Stage::Found(Damage::Lost), &format!("damaged data: {} cannot be parsed", path.display()))
+            }
+        }))
     }
 
     /// The time ties the file to one marker, because earlier versions do not remove it.
@@ -157,12 +155,8 @@ impl Marker {
 
     /// Removes the marker of `dir` durably, if there is one.
     pub(crate) fn remove(dir: &Path) -> Result<()> {
-        let path = dir.join(REPAIR);
         let _ = fs::remove_file(dir.join(REPAIR_CLUSTER));
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error("removing", &path)(error)),
-            _ => sync_dir(dir),
-        }
+        remove_file(&dir.join(REPAIR))
     }
 
     fn encode(&self) -> String {

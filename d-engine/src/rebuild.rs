@@ -26,7 +26,7 @@ use crate::data_dir::restore_marker::{self, RESTORING};
 use crate::data_dir::volume::{self, STORES};
 use crate::node_core::{JUMP_MAX, SHORT_JUMP};
 use crate::snapshots::store::{Configuration, Record, SnapshotStore};
-use crate::util::fs::make_dir_all;
+use crate::util::fs::{entries, make_dir_all};
 use crate::util::threads::spawn_blocking;
 use crate::{NodeBuilder, NodeId, SharedStateMachine, SnapshotSection, StartupError};
 pub use recover::{Recovered, SalvageOptions, Salvaged, Survivor};
@@ -379,12 +379,9 @@ fn claim(dir: &Path) -> Result<(), RebuildError> {
 
 /// Names in a directory but for what a file system puts into its root.
 fn content(dir: &Path) -> Result<Vec<String>, RebuildError> {
-    let list = || {
-        let names = std::fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
-        names.collect::<std::io::Result<Vec<_>>>()
-    };
-    let names = list().map_err(StartupError::system("listing the new data directory"))?;
-    Ok(names.into_iter().filter(|name| name != "lost+found").collect())
+    let paths = entries(dir).map_err(StartupError::system("listing the new data directory"))?;
+    let names = paths.iter().filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned()));
+    Ok(names.filter(|name| name != "lost+found").collect())
 }
 
 /// Takes back a claim and everything that was made since, the marker last. What cannot be removed stays marked.

@@ -1,7 +1,6 @@
 //! The file `REPAIRS`, with one line for each completed repair: the time, the method and the reason.
 
 use std::fs;
-use std::io::Write as _;
 use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +12,7 @@ use d_engine_core::directory::OpenDirectory;
 use super::origin::OriginFile;
 use super::{Damage, Marker, REPAIR, Stage, is_disk_full, reached, space_advice};
 use crate::file_names::REPAIRS;
-use crate::util::fs::{create, io_error, private, sync_dir};
+use crate::util::fs::{create, io_error, private, sync_dir, write_synced};
 use crate::util::sync::lock;
 
 /// How many repairs [`Journal::repairs`] returns.
@@ -205,9 +204,7 @@ impl Journal {
         let Repair { at_s, method, reason } = &repair;
         let append = |dir: &Path| {
             let (path, line) = (dir.join(REPAIRS), format!("{at_s} {} {reason}\n", method.name()));
-            let file = private().append(true).create(true).open(&path);
-            let written = file.and_then(|mut file| file.write_all(line.as_bytes()).and_then(|()| file.sync_all()));
-            written.map_err(io_error("writing", &path)).and_then(|()| sync_dir(dir))
+            write_synced(private().append(true).create(true).open(&path), &path, line).and_then(|()| sync_dir(dir))
         };
         if let Some(Err(error)) = self.dir.as_ref().map(|dir| dir.within(append)) {
             tracing::warn!(%error, "cannot record a repair");

@@ -3,14 +3,14 @@
 //! The file `ENGINE` contains the name. A directory of the `file` backend may lack it.
 
 use std::fs;
-use std::io::{ErrorKind, Write as _};
+use std::io::ErrorKind;
 use std::path::Path;
 
 use d_engine_core::{Error, Result};
 
 use crate::config::Engine;
 pub(crate) use crate::file_names::ENGINE;
-use crate::util::fs::{io_error, make_dir_all, private, replace, sync_dir};
+use crate::util::fs::{io_error, make_dir_all, private, replace, sync_dir, write_synced};
 
 /// The subdirectories of `log` that identify the engine of a directory without a label.
 const LOGS: &[(&str, Engine)] = &[("rocksdb", Engine::Rocksdb), ("sled", Engine::Sled), ("wal", Engine::File)];
@@ -63,9 +63,7 @@ pub(crate) fn label(dir: &Path, engine: &str) -> Result<()> {
         return Ok(());
     }
     make_dir_all(dir)?;
-    let made = private().write(true).create(true).truncate(true).open(&path);
-    made.and_then(|mut file| file.write_all(format!("{engine}\n").as_bytes()).and_then(|()| file.sync_all()))
-        .map_err(io_error("writing", &path))?;
+    write_synced(private().write(true).create(true).truncate(true).open(&path), &path, format!("{engine}\n"))?;
     sync_dir(dir)
 }
 

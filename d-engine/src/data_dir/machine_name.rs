@@ -3,8 +3,8 @@
 //! It is stored in the file `MACHINE_NAME`, which versions without names ignore. Their directories have no such file, so their contents
 //! decide, and the name is recorded at the first start that succeeds.
 
-use std::fs::{self, File};
-use std::io::{ErrorKind, Read};
+use std::fs::File;
+use std::io::Read;
 use std::path::Path;
 
 use d_engine_api::PartNames;
@@ -18,7 +18,7 @@ use crate::apply::machine::answers_key_value_queries;
 use crate::error::StartupStep;
 pub(crate) use crate::file_names::MACHINE;
 use crate::snapshots::store::SnapshotStore;
-use crate::util::fs::{io_error, replace};
+use crate::util::fs::{read_optional, replace};
 use crate::util::text;
 
 const NAME_LEN_MAX: usize = 64;
@@ -112,14 +112,9 @@ pub(crate) fn record(dir: &Path, name: &str) -> Result<(), Error> {
 
 /// Reads a file that holds one name, which an operator may have edited.
 fn read(path: &Path) -> Result<Option<String>, Error> {
-    match fs::read(path) {
-        Ok(bytes) => {
-            let name = text::decode(bytes).map_err(|why| Error::invalid(format!("{} {why}", path.display())))?;
-            Ok(Some(name.trim().to_owned()).filter(|name| !name.is_empty()))
-        }
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
-        Err(error) => Err(io_error("reading", path)(error)),
-    }
+    let Some(bytes) = read_optional(path)? else { return Ok(None) };
+    let name = text::decode(bytes).map_err(|why| Error::invalid(format!("{} {why}", path.display())))?;
+    Ok(Some(name.trim().to_owned()).filter(|name| !name.is_empty()))
 }
 
 fn other_machine(dir: &Path, found: &str, names: &PartNames) -> StartupError {

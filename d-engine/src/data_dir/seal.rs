@@ -8,14 +8,14 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read as _};
+use std::io::{self, Read as _};
 use std::path::Path;
 
 use d_engine_core::{Error, Result, checksum, seal, unseal};
 
 use super::stale::{KV, contents};
 pub(crate) use crate::file_names::SEAL;
-use crate::util::fs::{io_error, replace, sync_dir, sync_file};
+use crate::util::fs::{io_error, read_optional, remove_file, replace, sync_dir, sync_file};
 
 const VERSION: u8 = 1;
 const STEP_BYTES: u64 = 1 << 20;
@@ -29,11 +29,7 @@ type Listing = BTreeMap<String, (u64, u32)>;
 /// Returns `Corrupt` if a file has changed since, and `Io` if one cannot be read.
 #[doc(hidden)]
 pub fn is_sealed(dir: &Path) -> Result<bool> {
-    let path = dir.join(SEAL);
-    let bytes = match fs::read(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
-        bytes => bytes.map_err(io_error("reading", &path))?,
-    };
+    let Some(bytes) = read_optional(&dir.join(SEAL))? else { return Ok(false) };
     let (sealed, found) = (decode(&bytes)?, list(dir, false)?);
     match sealed.keys().chain(found.keys()).find(|name| sealed.get(*name) != found.get(*name)) {
         Some(name) => {
@@ -50,11 +46,7 @@ pub(crate) fn write(dir: &Path) -> Result<()> {
 
 /// Removes the seal durably.
 pub(crate) fn remove(dir: &Path) -> Result<()> {
-    let path = dir.join(SEAL);
-    match fs::remove_file(&path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error("removing", &path)(error)),
-        _ => sync_dir(dir),
-    }
+    remove_file(&dir.join(SEAL))
 }
 
 fn list(dir: &Path, syncs: bool) -> Result<Listing> {

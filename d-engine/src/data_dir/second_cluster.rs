@@ -2,8 +2,6 @@
 //!
 //! Its first line is the ID of the directory's cluster, and the rest is the explanation.
 
-use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 
 use crate::StartupError;
@@ -11,7 +9,7 @@ use crate::config::parse_cluster_id;
 use crate::data_dir::restore_marker;
 use crate::error::StartupStep;
 use crate::file_names::SECOND_CLUSTER;
-use crate::util::fs::io_error;
+use crate::util::fs::read_optional;
 
 pub(crate) fn mark(dir: &Path, cluster: u128, why: &str) -> d_engine_core::Result<()> {
     crate::util::fs::replace(&dir.join(SECOND_CLUSTER), &format!("{cluster:032x}\n{why}\n"))
@@ -23,12 +21,8 @@ pub(crate) fn is_marked(dir: &Path) -> bool {
 
 /// Refuses a directory of `cluster` that is marked. Writes nothing.
 pub(crate) fn check(dir: &Path, cluster: u128) -> Result<(), StartupError> {
-    let path = dir.join(SECOND_CLUSTER);
-    let bytes = match fs::read(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        bytes => bytes.map_err(io_error("reading", &path)).map_err(StartupStep::OpeningDirectory.failed())?,
-    };
-    match String::from_utf8_lossy(&bytes).split_once('\n') {
+    let bytes = read_optional(&dir.join(SECOND_CLUSTER)).map_err(StartupStep::OpeningDirectory.failed())?;
+    match String::from_utf8_lossy(&bytes.unwrap_or_default()).split_once('\n') {
         Some((marked, why)) if parse_cluster_id(marked) == Some(cluster) => {
             Err(StartupError::OtherCluster { why: why.trim().to_owned() })
         }

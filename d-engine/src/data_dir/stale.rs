@@ -2,7 +2,6 @@
 //!
 //! It is next to `kv`, or inside it if `kv` is a mount point or a symbolic link, and must therefore stay in place.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use d_engine_core::{Error, Result};
@@ -12,7 +11,7 @@ use super::volume;
 use crate::StartupError;
 pub(crate) use crate::file_names::KV;
 pub(crate) use crate::file_names::STALE;
-use crate::util::fs::{io_error, parent, sync_dir};
+use crate::util::fs::sync_dir;
 
 /// Collects the files inside `kv`, and becomes [`STALE`] once it has all of them.
 const COLLECTING: &str = "kv.stale.tmp";
@@ -27,10 +26,7 @@ pub(crate) fn set_aside(dir: &Path) -> Result<()> {
     let kv = dir.join(KV);
     // An earlier rebuild was interrupted, so `kv` holds nothing but its partial result.
     if find(dir).is_some() {
-        for path in contents(&kv)? {
-            if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) }
-                .map_err(io_error("removing", &path))?;
-        }
+        contents(&kv)?.iter().try_for_each(|path| volume::remove(path))?;
         return sync_dir(&kv);
     }
     if !kv.is_symlink() && volume::rename_whole(&kv, &dir.join(STALE))? {
@@ -41,9 +37,7 @@ pub(crate) fn set_aside(dir: &Path) -> Result<()> {
 
 /// Deletes the stale data durably, if there is any.
 pub(crate) fn remove(dir: &Path) -> Result<()> {
-    let Some(stale) = find(dir) else { return Ok(()) };
-    fs::remove_dir_all(&stale).map_err(io_error("removing", &stale))?;
-    sync_dir(parent(&stale))
+    find(dir).map_or(Ok(()), |stale| volume::remove(&stale))
 }
 
 /// Lists what belongs to the store in one of its directories, which may not exist.

@@ -14,7 +14,7 @@ use d_engine_core::directory::copy_dir;
 use d_engine_core::{Error, Result, platform};
 
 use crate::file_names::{KV, LOG, SNAPSHOTS, STATE};
-use crate::util::fs::{io_error, make_dir_all, parent, sync_dir, sync_file};
+use crate::util::fs::{entries, io_error, make_dir_all, parent, sync_dir, sync_file};
 use crate::util::os::{is_mount_point, is_same_directory, link_directory};
 
 /// The subdirectories of a data directory in which the node opens stores.
@@ -203,7 +203,7 @@ pub(super) fn unused(path: &Path) -> PathBuf {
 }
 
 fn list(store: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut paths = fs::read_dir(store)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    let mut paths = entries(store)?;
     paths.retain(|path| !path.ends_with(ASIDE) && !path.ends_with("lost+found"));
     Ok(paths)
 }
@@ -247,7 +247,7 @@ fn sync_all(path: &Path) -> Result<()> {
     sync_dir(path)
 }
 
-fn remove(path: &Path) -> Result<()> {
+pub(super) fn remove(path: &Path) -> Result<()> {
     match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed.map_err(io_error("removing", path)).and_then(|()| sync_dir(parent(path))),

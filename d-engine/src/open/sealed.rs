@@ -15,7 +15,7 @@ use crate::backend::Storage;
 use crate::data_dir::seal;
 use crate::data_dir::stale::{self, KV};
 use crate::snapshots::store::check::{stored, verify};
-use crate::util::fs::{free_bytes, io_error, lock, replace, size_on_disk};
+use crate::util::fs::{free_bytes, lock, read_optional, replace, size_on_disk};
 
 /// The space that a rebuild is assumed to need in addition to the size of the old data.
 const REBUILD_MARGIN_BYTES: u64 = 64 << 20;
@@ -80,11 +80,8 @@ impl Drop for Unsealed {
 
 /// Refuses the data of another cluster, which this log cannot rebuild. A repair keeps it, like damaged data.
 fn check_cluster(kv: &Path, storage: &Storage, repairs: bool) -> Result<()> {
-    let path = kv.join(CLUSTER);
-    let found = match std::fs::read(&path) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        found => String::from_utf8_lossy(&found.map_err(io_error("reading", &path))?).into_owned(),
-    };
+    let Some(found) = read_optional(&kv.join(CLUSTER))? else { return Ok(()) };
+    let found = String::from_utf8_lossy(&found);
     let other = found.get(..32).and_then(|id| u128::from_str_radix(id, 16).ok()).filter(|id| label(*id) == found);
     let own = cluster_of(storage)?;
     let Some(other) = other.filter(|other| ![0, own].contains(other) && own != 0) else { return Ok(()) };

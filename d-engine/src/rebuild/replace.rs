@@ -21,7 +21,9 @@ use super::{RebuildError, abandon, claim};
 use crate::data_dir::restore_marker::{self, REPLACED, RESTORING};
 use crate::data_dir::volume::{self, STORES};
 use crate::file_names::ENGINE;
-use crate::util::fs::{FileLock, exchange, io_error, lock, make_dir_all, parent, rename_new, sync_dir, sync_file};
+use crate::util::fs::{
+    FileLock, entries, exchange, io_error, lock, make_dir_all, parent, rename_new, sync_dir, sync_file,
+};
 use crate::util::os::is_mount_point;
 
 const RECOVERING: &str = ".recovering-";
@@ -168,8 +170,8 @@ fn is_store(name: &OsStr) -> bool {
 }
 
 fn names(dir: &Path) -> Result<Vec<OsString>, Error> {
-    let list = || fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect::<std::io::Result<_>>();
-    list().map_err(io_error("listing", dir))
+    let paths = entries(dir).map_err(io_error("listing", dir))?;
+    Ok(paths.iter().filter_map(|path| path.file_name()).map(OsStr::to_owned).collect())
 }
 
 fn inside(dir: &Path, prefix: &str, id: &str) -> PathBuf {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use d_engine_core::{Error, Result};
 
-use crate::util::fs::{create_dir, io_error};
+use crate::util::fs::{create_dir, io_error, remove_abandoned};
 
 const PREFIX: &str = ".d-engine-scratch-";
 
@@ -18,16 +18,7 @@ pub(super) struct Scratch {
 impl Scratch {
     /// Creates a directory in `parent`, and removes those that killed processes have left there.
     pub(super) fn create(parent: &Path) -> Result<Self> {
-        for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
-            let path = entry.path();
-            // An empty directory may be a new one that is about to be locked.
-            if entry.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes())
-                && fs::read_dir(&path).is_ok_and(|mut content| content.next().is_some())
-                && File::open(&path).is_ok_and(|dir| dir.try_lock().is_ok())
-            {
-                let _ = fs::remove_dir_all(&path);
-            }
-        }
+        remove_abandoned(parent, PREFIX);
         let random = getrandom::u64().map_err(|error| Error::backend(error.to_string()))?;
         let path = parent.join(format!("{PREFIX}{random:016x}"));
         create_dir(&path).map_err(io_error("creating the working directory", &path))?;

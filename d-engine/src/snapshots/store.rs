@@ -34,7 +34,7 @@ pub(crate) use files::{Record, settle_data};
 use place::Place;
 use receiving::Receiving;
 
-use crate::util::fs::{create_dir, io_error};
+use crate::util::fs::{create_dir, entries, io_error};
 use crate::util::sync::lock;
 
 const BUILDING: &str = "building";
@@ -124,11 +124,9 @@ impl SnapshotStore {
             Some(Err(error)) => return Err(error),
             Some(Ok(_)) | None => {}
         }
-        let entries = match fs::read_dir(dir) {
+        let entries = match entries(dir) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
-            entries => entries
-                .and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>())
-                .map_err(io_error("listing", dir))?,
+            entries => entries.map_err(io_error("listing", dir))?,
         };
         for path in entries {
             match path.file_name().and_then(|name| name.to_str()) {

@@ -1,8 +1,8 @@
 //! Creates files and directories that are durable, including their names, and readable only by their owner.
 
-use std::fs::{self, DirEntry};
+use std::fs::{self, DirEntry, File};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub(crate) use d_engine_core::directory::{
     FileLock, create_file as create, create_private as create_dir, parent_of as parent, private_file as private,
@@ -38,13 +38,52 @@ pub(crate) fn io_error(doing: &str, path: &Path) -> impl FnOnce(io::Error) -> Er
     move |source| Error::refused(doing, source)
 }
 
+/// Reads a small file that need not exist.
+pub(crate) fn read_optional(path: &Path) -> Result<Option<Vec<u8>>> {
+    match fs::read(path) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
+        read => read.map(Some).map_err(io_error("reading", path)),
+    }
+}
+
+/// Writes to a file that was just opened, and fsyncs it. Its name is not durable yet.
+pub(crate) fn write_synced(file: io::Result<File>, path: &Path, contents: impl AsRef<[u8]>) -> Result<()> {
+    file.and_then(|mut file| io::Write::write_all(&mut file, contents.as_ref()).and_then(|()| file.sync_all()))
+        .map_err(io_error("writing", path))
+}
+
+/// Durably removes a file, if it exists.
+pub(crate) fn remove_file(path: &Path) -> Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error("removing", path)(error)),
+        _ => sync_dir(parent(path)),
+    }
+}
+
+pub(crate) fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect()
+}
+
+/// Removes the working directories in `parent` that no process has locked. Best effort: they may be another user's.
+pub(crate) fn remove_abandoned(parent: &Path, prefix: &str) {
+    for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+        // A directory is locked after it is created, but before it is written to, so an empty one may be about to be locked.
+        if entry.file_name().as_encoded_bytes().starts_with(prefix.as_bytes())
+            && entry.file_type().is_ok_and(|kind| kind.is_dir())
+            && fs::read_dir(entry.path()).is_ok_and(|mut entries| entries.next().is_some())
+            && let Ok(dir) = File::open(entry.path())
+            && dir.try_lock().is_ok()
+        {
+            let _ = fs::remove_dir_all(entry.path());
+        }
+    }
+}
+
 /// Creates or replaces a small file, atomically and durably.
 pub(crate) fn replace(path: &Path, contents: &(impl AsRef<[u8]> + ?Sized)) -> Result<()> {
     let unfinished = d_engine_core::compat::with_added_extension(path, "tmp");
-    create(&unfinished)
-        .and_then(|mut file| io::Write::write_all(&mut file, contents.as_ref()).and_then(|()| file.sync_all()))
-        .and_then(|()| fs::rename(&unfinished, path))
-        .map_err(io_error("writing", path))?;
+    write_synced(create(&unfinished), path, contents)?;
+    fs::rename(&unfinished, path).map_err(io_error("writing", path))?;
     sync_dir(parent(path))
 }
 

@@ -15,7 +15,7 @@ use d_engine_core::{Entry, Reader, Result};
 use d_engine_raft::NodeId;
 
 use crate::file_names::PROMOTIONS;
-use crate::util::fs::{io_error, replace, sync_dir};
+use crate::util::fs::{remove_file, replace};
 use crate::util::sync::lock;
 
 const FILE_VERSION: &str = "d-engine promotions 1";
@@ -95,12 +95,9 @@ impl Promotions {
         let mut stored = lock(&self.stored);
         let records = self.records();
         let Some(dir) = self.dir.get().filter(|_| *stored != records) else { return };
-        let written = dir.within(|dir| {
-            let path = dir.join(PROMOTIONS);
-            match &records[..] {
-                [] => fs::remove_file(&path).map_err(io_error("removing", &path)).and_then(|()| sync_dir(dir)),
-                records => replace(&path, &format(records)),
-            }
+        let written = dir.within(|dir| match &records[..] {
+            [] => remove_file(&dir.join(PROMOTIONS)),
+            records => replace(&dir.join(PROMOTIONS), &format(records)),
         });
         match written {
             Ok(()) => *stored = records,

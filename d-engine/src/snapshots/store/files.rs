@@ -1,13 +1,13 @@
 //! One snapshot on disk: a directory with the snapshot file, and a slot file with its metadata.
 
 use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use d_engine_core::snapshot::ChecksumWriter;
 use d_engine_core::{Error, LogId, Result, Scrubber, SnapshotChecksum, SnapshotMetadata, slot};
 
-use crate::util::fs::{create, io_error, sync_dir, sync_file};
+use crate::util::fs::{create, entries, io_error, sync_dir, sync_file, write_synced};
 
 /// The snapshot itself, whatever the state machine called it.
 pub(super) const DATA: &str = "snapshot.bin";
@@ -56,8 +56,7 @@ impl Record {
 pub(super) fn save(dir: &Path, record: &Record) -> Result<()> {
     let path = dir.join(METADATA);
     let bytes = slot::new_file(TAG, &record.encode())?;
-    let write = |mut file: File| file.write_all(&bytes).and_then(|()| file.sync_all());
-    create(&path).and_then(write).map_err(io_error("writing", &path))?;
+    write_synced(create(&path), &path, bytes)?;
     sync_dir(dir)
 }
 
@@ -65,8 +64,7 @@ pub(super) fn save(dir: &Path, record: &Record) -> Result<()> {
 /// with the record.
 pub(super) fn save_index(dir: &Path, index: u64) -> Result<()> {
     let path = dir.join(INDEX);
-    let write = |mut file: File| file.write_all(index.to_string().as_bytes()).and_then(|()| file.sync_all());
-    create(&path).and_then(write).map_err(io_error("writing", &path))
+    write_synced(create(&path), &path, index.to_string())
 }
 
 /// What [`save_index`] wrote; 0 where there is nothing readable: then nothing is lost but the number.
@@ -115,8 +113,7 @@ fn digest_of(file: &File, path: &Path, scrubber: &mut dyn Scrubber) -> Result<(S
 
 /// Gives the one file that a state machine has written its name. Files next to it for this node alone stay.
 pub(crate) fn settle_data(dir: &Path) -> Result<PathBuf> {
-    let listing = || fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>();
-    let mut files = listing().map_err(io_error("listing", dir))?;
+    let mut files = entries(dir).map_err(io_error("listing", dir))?;
     files.retain(|path| !path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(LOCAL)));
     let [file] = &files[..] else {
         return Err(Error::invalid(format!(

@@ -2,7 +2,6 @@
 //!
 //! Each directory is locked from its first snapshot on. One left by a killed node is removed by the next node that starts.
 
-use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 /// Not the beginning that earlier versions gave theirs, which they do not lock.
@@ -14,28 +13,14 @@ pub(crate) fn place(seed: u64) -> PathBuf {
 }
 
 fn place_in(dir: &Path, seed: u64) -> PathBuf {
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        let is_place = entry.file_name().to_str().is_some_and(|name| name.starts_with(BEGINNING));
-        if is_place && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            remove_abandoned(&entry.path());
-        }
-    }
+    crate::util::fs::remove_abandoned(dir, BEGINNING);
     dir.join(format!("{BEGINNING}{}-{seed:016x}", std::process::id()))
-}
-
-/// Best effort: it may be another user's.
-fn remove_abandoned(place: &Path) {
-    // A node locks its place after creating it, but before writing to it, so an empty one may be about to be locked.
-    if fs::read_dir(place).is_ok_and(|mut entries| entries.next().is_some())
-        && let Ok(dir) = File::open(place)
-        && dir.try_lock().is_ok()
-    {
-        let _ = fs::remove_dir_all(place);
-    }
 }
 
 #[cfg(all(test, unix))]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::snapshots::store::SnapshotStore;
 
