@@ -27,7 +27,6 @@ use crate::data_dir::volume::{self, STORES};
 use crate::node_core::{JUMP_MAX, SHORT_JUMP};
 use crate::snapshots::store::{Configuration, Record, SnapshotStore};
 use crate::util::fs::{entries, make_dir_all};
-use crate::util::threads::spawn_blocking;
 use crate::{NodeBuilder, NodeId, SharedStateMachine, SnapshotSection, StartupError};
 pub use recover::{Recovered, SalvageOptions, Salvaged, Survivor};
 pub use replay::{replay, state_digest};
@@ -268,9 +267,7 @@ impl RebuildError {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RebuildError> + Send + 'static,
 ) -> Result<T, RebuildError> {
-    spawn_blocking(work).await.unwrap_or_else(|error| {
-        Err(StartupError::system("creating the directory")(std::io::Error::other(error)).into())
-    })
+    crate::error::blocking("creating the directory", move || Ok(work())).await?
 }
 
 /// A directory that is being made, and the node that it is to become.

@@ -32,8 +32,8 @@ pub(crate) async fn resolve(setup: &Setup, notice: &RepairNotice) -> Result<Node
         return Ok(config.clone());
     }
     let (meta, path, step) = (Arc::clone(&storage.meta), config.node.data_dir.clone(), StartupStep::ReadingHardState);
-    let load = move || unless_panic(&path, || meta.load_hard_state()).map_err(step.failed());
-    let stored = blocking(step.phrase(), load).await?.and_then(|state| state.identity);
+    let stored =
+        step.run(move || unless_panic(&path, || meta.load_hard_state())).await?.and_then(|state| state.identity);
     if !is_empty || stored.is_some_and(|stored| stored.cluster != 0) {
         // The start refuses a log without an identity, and an identity that contradicts a given ID.
         let id = stored.map_or(config.presumed_id(), |stored| stored.node);
@@ -57,7 +57,7 @@ pub(crate) async fn resolve(setup: &Setup, notice: &RepairNotice) -> Result<Node
                 let (dir, written, step) = (setup.dir.clone(), emptied.clone(), StartupStep::RepairingDirectory);
                 let dir = dir.unwrap_or_else(|| d_engine_core::directory::OpenDirectory::at(&config.node.data_dir));
                 let mark = move |dir: &Path| crate::util::fs::make_dir_all(dir).and_then(|()| written.write(dir));
-                let marked = blocking(step.phrase(), move || dir.within(mark).map_err(step.failed())).await;
+                let marked = step.run(move || dir.within(mark)).await;
                 marked.map_err(|error| quarantine::or_wait_for_space(error, &config.node.data_dir, &emptied))?;
                 marker = Some(emptied);
             }

@@ -13,7 +13,7 @@ use d_engine_raft::{Input, Rejection};
 use crate::damage::{Damage, Method, REREAD_INTERVAL};
 use crate::event_loop::{EventLoop, NotAccepted, Refusal};
 use crate::snapshots::store::SnapshotStore;
-use crate::transport::snapshots::blocking;
+use crate::transport::snapshots::on_store;
 use crate::util::threads::spawn_blocking;
 use crate::view::View;
 
@@ -96,11 +96,10 @@ impl Purger {
 
     /// Returns an intact snapshot that covers entry `last`, taking a new one if necessary.
     async fn snapshot_through(&self, last: u64) -> Result<LogId, String> {
-        if let Some(newest) = self.snapshots.newest().map(|record| record.at()).filter(|at| at.index >= last) {
-            let store = Arc::clone(&self.snapshots);
-            if blocking(move || store.check_newest().map_err(|error| error.to_string())).await? {
-                return Ok(newest);
-            }
+        if let Some(newest) = self.snapshots.newest().map(|record| record.at()).filter(|at| at.index >= last)
+            && on_store(&self.snapshots, SnapshotStore::check_newest).await?
+        {
+            return Ok(newest);
         }
         let taken = loop {
             match self.events.snapshot() {

@@ -4,40 +4,31 @@ use d_engine_core::Error;
 
 use super::StartupError;
 
-/// A step of a start. Its phrase is the `doing` field of [`StartupError::Storage`], and is defined nowhere else.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StartupStep {
-    CreatingDirectory,
-    OpeningDirectory,
-    RepairingDirectory,
-    OpeningStores,
-    OpeningLog,
-    ReadingLog,
-    ReadingHardState,
-    ReadingSnapshots,
-    OpeningKvStore,
-    OpeningMachine,
-    StartingMachine,
-    AddingApplication,
-    RestoringState,
+macro_rules! steps {
+    ($($step:ident: $phrase:literal,)+) => {
+        /// A step of a start. Its phrase is the `doing` field of [`StartupError::Storage`], and is defined nowhere else.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub(crate) enum StartupStep { $($step),+ }
+
+        const PHRASES: &[(StartupStep, &str)] = &[$((StartupStep::$step, $phrase)),+];
+    };
 }
 
-/// In the order of the variants.
-const PHRASES: [(StartupStep, &str); 13] = [
-    (StartupStep::CreatingDirectory, "creating the data directory"),
-    (StartupStep::OpeningDirectory, "opening the data directory"),
-    (StartupStep::RepairingDirectory, "repairing the data directory"),
-    (StartupStep::OpeningStores, "opening the stores"),
-    (StartupStep::OpeningLog, "opening the log"),
-    (StartupStep::ReadingLog, "reading the log"),
-    (StartupStep::ReadingHardState, "reading the hard state"),
-    (StartupStep::ReadingSnapshots, "reading the snapshots"),
-    (StartupStep::OpeningKvStore, "opening the key-value store"),
-    (StartupStep::OpeningMachine, "opening the state machine"),
-    (StartupStep::StartingMachine, "starting the state machine"),
-    (StartupStep::AddingApplication, "adding the application"),
-    (StartupStep::RestoringState, "restoring the state from the log and snapshots"),
-];
+steps! {
+    CreatingDirectory: "creating the data directory",
+    OpeningDirectory: "opening the data directory",
+    RepairingDirectory: "repairing the data directory",
+    OpeningStores: "opening the stores",
+    OpeningLog: "opening the log",
+    ReadingLog: "reading the log",
+    ReadingHardState: "reading the hard state",
+    ReadingSnapshots: "reading the snapshots",
+    OpeningKvStore: "opening the key-value store",
+    OpeningMachine: "opening the state machine",
+    StartingMachine: "starting the state machine",
+    AddingApplication: "adding the application",
+    RestoringState: "restoring the state from the log and snapshots",
+}
 
 impl StartupStep {
     /// Returns the step that has this phrase.
@@ -54,6 +45,14 @@ impl StartupStep {
         StartupError::storage(self.phrase())
     }
 
+    /// Performs this step on a thread that may block.
+    pub(crate) async fn run<T: Send + 'static>(
+        self,
+        work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, StartupError> {
+        super::blocking(self.phrase(), move || work().map_err(self.failed())).await
+    }
+
     /// Whether the step reads one of the stores that the node itself has opened.
     pub(super) fn reads_own_store(self) -> bool {
         use StartupStep::{AddingApplication, CreatingDirectory, OpeningDirectory, OpeningStores, RepairingDirectory};
@@ -67,7 +66,7 @@ mod tests {
 
     #[test]
     fn each_step_has_a_phrase_of_its_own() {
-        for (step, _) in PHRASES {
+        for &(step, _) in PHRASES {
             assert_eq!(StartupStep::named(step.phrase()), Some(step));
         }
     }

@@ -30,6 +30,7 @@ use crate::disk::delay::DiskDelay;
 use crate::disk::hard_state::RememberedMeta;
 use crate::disk::writer::Writer;
 use crate::disk::{Disk, DiskQueue};
+use crate::error::{StartupStep, blocking};
 use crate::event_loop::{Bounds, EventLoop};
 use crate::metrics::Work;
 use crate::node_core::tasks::membership::standing::Task;
@@ -41,7 +42,7 @@ use crate::transport::{Alone, Transport};
 #[cfg(feature = "server")]
 use crate::transport::{connector::Connector, tcp::Tcp};
 use crate::util::clock::Clock;
-use crate::util::threads::{spawn, spawn_blocking};
+use crate::util::threads::spawn;
 use crate::view::View;
 use crate::{NodeConfig, StartupError};
 
@@ -117,9 +118,7 @@ async fn run(setup: Setup) -> Started {
             // This also proves that the snapshots and the journal were opened in the same directory as the stores.
             check_dir().inspect_err(|_| drop(machine.stop()))?;
             if let Some(app) = crate::apply::machine::app_runtime(&*machine) {
-                app.serve()
-                    .inspect_err(|_| drop(machine.stop()))
-                    .map_err(crate::error::StartupStep::StartingMachine.failed())?;
+                app.serve().inspect_err(|_| drop(machine.stop())).map_err(StartupStep::StartingMachine.failed())?;
             }
             if recovered.is_name_missing {
                 crate::data_dir::machine_name::try_to_record(&config.node.data_dir, &recovered.names.state_machine);
@@ -131,9 +130,7 @@ async fn run(setup: Setup) -> Started {
             let machine = super::access_guard::guard(machine, &recovered.names);
             Ok::<_, StartupError>((recovered, journal, machine))
         };
-        spawn_blocking(recover)
-            .await
-            .map_err(|error| StartupError::system("preparing the node")(std::io::Error::other(error)))??
+        blocking("preparing the node", recover).await?
     };
     let (core, snapshots, names) = (recovered.core, recovered.snapshots, recovered.names);
     let applied = Arc::new(AtomicU64::new(recovered.applied.at.index));

@@ -5,9 +5,9 @@ use std::time::Instant;
 
 use tokio::time::sleep;
 
-use super::on_disk;
 use crate::StartupError;
 use crate::damage::{Marker, REREAD_INTERVAL, patience};
+use crate::error::StartupStep;
 
 /// How many repairs one start attempts: one for each kind.
 const REPAIRS_MAX: usize = 4;
@@ -39,7 +39,8 @@ impl Attempts {
         };
         let is_confirmed = if self.is_last {
             let (marker, dir) = (marker.clone(), dir.to_path_buf());
-            on_disk(move || Ok(marker.recurs(&dir) || marker.remember(&dir).is_err())).await.unwrap_or(true)
+            let recurs = move || Ok(marker.recurs(&dir) || marker.remember(&dir).is_err());
+            StartupStep::RepairingDirectory.run(recurs).await.unwrap_or(true)
         } else {
             self.failing_since.get_or_insert_with(Instant::now).elapsed() >= needed
         };

@@ -13,7 +13,7 @@ use d_engine_raft::StartError;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 
-use super::{Repair, diagnosis, labels, on_disk, quarantine, sources};
+use super::{Repair, diagnosis, labels, quarantine, sources};
 use crate::backend::Storage;
 use crate::damage::origin::OriginFile;
 use crate::damage::{Damage, Journal, Method, Stage, reached, space_advice, unless_panic};
@@ -185,7 +185,7 @@ impl Repair<'_> {
             };
             let (store, start) = (Arc::clone(&store), offset);
             offset += chunk.len() as u64;
-            on_disk(move || store.receive(turn, start, &chunk)).await?;
+            StartupStep::RepairingDirectory.run(move || store.receive(turn, start, &chunk)).await?;
         }
         self.on_disk(move |dir, _| match store.mark_received(turn) {
             Err(error @ Error::Corrupt { .. }) => Ok(Err(error.to_string())),
@@ -214,7 +214,8 @@ impl Repair<'_> {
         let (meta, identity) = (Arc::clone(&intact.storage.meta), intact.identity);
         // The node must reject older leaders, whose logs may conflict with the snapshot. It has not voted in a term that is new to it.
         if intact.hard_state.term < term {
-            on_disk(move || meta.save_hard_state(&HardState::new(term, None, Some(identity)))).await?;
+            let raised = HardState::new(term, None, Some(identity));
+            StartupStep::RepairingDirectory.run(move || meta.save_hard_state(&raised)).await?;
         }
         reached("term-raised");
         self.enter(Stage::Installing).await

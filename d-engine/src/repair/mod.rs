@@ -194,10 +194,8 @@ pub async fn open_repaired<S: Send + 'static>(
     let (open, is_automatic) = (Arc::new(open), config.repair.automatic);
     let attempt = || {
         let (open, dir) = (Arc::clone(&open), config.node.data_dir.clone());
-        blocking(StartupStep::OpeningStores.phrase(), move || {
-            let opened =
-                if is_automatic { read_patiently(|| false, || unless_panic(&dir, || open(&dir))) } else { open(&dir) };
-            opened.map_err(StartupStep::OpeningStores.failed())
+        StartupStep::OpeningStores.run(move || {
+            if is_automatic { read_patiently(|| false, || unless_panic(&dir, || open(&dir))) } else { open(&dir) }
         })
     };
     let or_wait = |error, marker: Option<&Marker>| match marker {
@@ -440,17 +438,11 @@ impl<'a> Repair<'a> {
     ) -> Result<T, StartupError> {
         StartupError::if_replaced(&self.dir)?;
         let (dir, marker) = (self.dir.clone(), self.marker.clone());
-        on_disk(move || work(dir.path(), &marker)).await.map_err(|error| self.or_wait_for_space(error))
+        let done = StartupStep::RepairingDirectory.run(move || work(dir.path(), &marker)).await;
+        done.map_err(|error| self.or_wait_for_space(error))
     }
 
     fn or_wait_for_space(&self, error: StartupError) -> StartupError {
         quarantine::or_wait_for_space(error, &self.config.node.data_dir, &self.marker)
     }
-}
-
-async fn on_disk<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
-) -> Result<T, StartupError> {
-    blocking(StartupStep::RepairingDirectory.phrase(), move || work().map_err(StartupStep::RepairingDirectory.failed()))
-        .await
 }

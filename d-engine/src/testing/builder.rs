@@ -56,8 +56,7 @@ impl Options {
                 const DOING: &str = "opening the node's stores";
                 let builder = Node::builder(config);
                 let open = move || open(builder, &directory).map_err(StartupError::storage(DOING));
-                let opened = tokio::task::spawn_blocking(open).await;
-                opened.map_err(|error| StartupError::system(DOING)(std::io::Error::other(error)))??
+                crate::error::blocking(DOING, open).await?
             }
         };
         builder.disk_delay = disk_delay;

@@ -90,11 +90,8 @@ impl Sending {
 
     /// Makes another snapshot if the newest one is damaged, missing or a checkpoint; true if that has helped.
     async fn has_repaired(&self) -> bool {
-        let store = Arc::clone(&self.store);
         // What cannot be read now for want of something may be sound.
-        let check = move || Ok(!store.has_checkpoint() && store.check_newest().map_err(|error| error.to_string())?);
-        let is_sound = blocking(check).await.unwrap_or(true);
-        if is_sound {
+        if on_store(&self.store, |store| Ok(!store.has_checkpoint() && store.check_newest()?)).await.unwrap_or(true) {
             return false;
         }
         let Ok(made) = self.events.snapshot() else { return false };
@@ -102,7 +99,7 @@ impl Sending {
     }
 
     async fn send(&self) -> Result<Option<LogId>, NotSent> {
-        let Some((record, file)) = open_newest(&self.store).await.map_err(suspect)? else {
+        let Some((record, file)) = on_store(&self.store, SnapshotStore::open_newest).await.map_err(suspect)? else {
             return Err(suspect("this node has no snapshot".into()));
         };
         let Record { metadata, digest } = Record::clone(&record);
@@ -130,11 +127,6 @@ impl Sending {
     }
 }
 
-pub(crate) async fn open_newest(store: &Arc<SnapshotStore>) -> Result<Option<(Arc<Record>, File)>, String> {
-    let store = Arc::clone(store);
-    blocking(move || store.open_newest().map_err(|error| error.to_string())).await
-}
-
 /// A snapshot's file, read chunk by chunk, no faster than `bytes_per_s`.
 struct Chunks {
     /// Away while it is read.
@@ -157,36 +149,34 @@ impl Chunks {
         if self.offset >= self.size {
             return Ok(None);
         }
-        tokio::time::sleep_until(self.since + self.time_for(self.offset - self.first)).await;
-        let file = self.file.take().ok_or("the snapshot file is no longer open")?;
-        let (chunk, file) = read_chunk(file, self.offset, self.size).await?;
+        let due = Duration::from_secs_f64((self.offset - self.first) as f64 / self.bytes_per_s.max(1) as f64);
+        tokio::time::sleep_until(self.since + due).await;
+        let (mut file, offset) = (self.file.take().ok_or("the snapshot file is no longer open")?, self.offset);
+        let len = (self.size - offset).min(SNAPSHOT_CHUNK_LEN_MAX as u64) as usize;
+        let read = move || {
+            let mut chunk = vec![0; len];
+            let read = file.seek(SeekFrom::Start(offset)).and_then(|_| file.read_exact(&mut chunk));
+            read.map(|()| (chunk, file)).map_err(|error| format!("reading the snapshot at offset {offset}: {error}"))
+        };
+        let (chunk, file) = blocking(read).await?;
         self.file = Some(file);
         self.offset += chunk.len() as u64;
-        Ok(Some(chunk))
+        Ok(Some(chunk.into()))
     }
-
-    fn time_for(&self, bytes: u64) -> Duration {
-        Duration::from_secs_f64(bytes as f64 / self.bytes_per_s.max(1) as f64)
-    }
-}
-
-async fn read_chunk(mut file: File, offset: u64, size: u64) -> Result<(Bytes, File), String> {
-    blocking(move || {
-        let len = (size - offset).min(SNAPSHOT_CHUNK_LEN_MAX as u64);
-        let mut chunk = vec![0; usize::try_from(len).unwrap_or(SNAPSHOT_CHUNK_LEN_MAX)];
-        file.seek(SeekFrom::Start(offset))
-            .and_then(|_| file.read_exact(&mut chunk))
-            .map_err(|error| format!("reading the snapshot at offset {offset}: {error}"))?;
-        Ok((Bytes::from(chunk), file))
-    })
-    .await
 }
 
 /// Runs `work` on tokio's threads for blocking work.
-pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, String> + Send + 'static) -> Result<T, String> {
     spawn_blocking(work).await.unwrap_or_else(|_| Err("the background task was interrupted".into()))
+}
+
+/// Like [`blocking`], for a call to the snapshot store.
+pub(crate) async fn on_store<T: Send + 'static>(
+    store: &Arc<SnapshotStore>,
+    call: impl FnOnce(&SnapshotStore) -> d_engine_core::Result<T> + Send + 'static,
+) -> Result<T, String> {
+    let store = Arc::clone(store);
+    blocking(move || call(&store).map_err(|error| error.to_string())).await
 }
 
 /// This node's newest snapshot on its way to a client.

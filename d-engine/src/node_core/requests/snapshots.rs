@@ -14,9 +14,9 @@ use tokio::time::Instant;
 use crate::event_loop::Kind;
 use crate::host::room::Level;
 use crate::node_core::NodeCore;
-use crate::snapshots::store::Record;
+use crate::snapshots::store::{Record, SnapshotStore};
 use crate::transport::Attempt;
-use crate::transport::snapshots::{blocking, open_newest, source};
+use crate::transport::snapshots::{on_store, source};
 use crate::util::clock::milliseconds;
 
 /// How long a node that is low on space waits before it refuses a snapshot. The leader offers it again at its next heartbeat.
@@ -48,19 +48,14 @@ impl NodeCore {
         let _portable = self.snapshots.demand_portable();
         let before = self.snapshots.newest().map(|record| record.at());
         // One that was there already may have been damaged since.
-        if before == Some(self.snapshot().await?) && !self.has_sound_snapshot().await? {
+        let check = || on_store(&self.snapshots, SnapshotStore::check_newest);
+        if before == Some(self.snapshot().await?) && !check().await.map_err(ClientError::unavailable)? {
             self.snapshot().await?;
         }
-        let newest = open_newest(&self.snapshots).await.map_err(ClientError::unavailable)?;
+        let newest = on_store(&self.snapshots, SnapshotStore::open_newest).await.map_err(ClientError::unavailable)?;
         let (record, file) =
             newest.ok_or_else(|| ClientError::unavailable("the snapshot was deleted before it could be opened"))?;
         Ok(source(self.id(), self.names.clone(), &record, file, self.config.snapshot.transfer_bytes_per_s))
-    }
-
-    async fn has_sound_snapshot(&self) -> Result<bool> {
-        let store = Arc::clone(&self.snapshots);
-        let check = move || store.check_newest().map_err(|error| error.to_string());
-        blocking(check).await.map_err(ClientError::unavailable)
     }
 
     /// A leader offers a snapshot.
@@ -74,10 +69,8 @@ impl NodeCore {
             return Ok(SnapshotAnswer::Held(at));
         }
         self.view.note_incoming_snapshot(at.index);
-        let store = Arc::clone(&self.snapshots);
         let (offered, record) = (metadata.clone(), Record { metadata, digest });
-        let begin = move || store.begin_receiving(record).map_err(|error| error.to_string());
-        let begun = blocking(begin).await;
+        let begun = on_store(&self.snapshots, |store| store.begin_receiving(record)).await;
         if begun.is_err() && self.view.space.room().level != Level::Ample {
             tokio::time::sleep(REFUSAL_DELAY).await;
         }
@@ -106,8 +99,8 @@ impl SnapshotSink for Receiver {
     }
 
     async fn write(&mut self, offset: u64, chunk: Bytes) -> Result<(), String> {
-        let (store, turn) = (Arc::clone(&self.node.snapshots), self.turn);
-        blocking(move || store.receive(turn, offset, &chunk).map_err(|error| error.to_string())).await
+        let turn = self.turn;
+        on_store(&self.node.snapshots, move |store| store.receive(turn, offset, &chunk)).await
     }
 
     async fn finish(self: Box<Self>) -> Result<Option<LogId>, String> {
@@ -115,13 +108,11 @@ impl SnapshotSink for Receiver {
         let arriving_ms = milliseconds(since.elapsed());
         // Marking and reporting are one step, which no dropped future interrupts: the sender may go while the file is verified, and
         // a mark that was not reported would stand in the way of every later snapshot.
-        let mark = move || {
+        let store = Arc::clone(&node.snapshots);
+        let mark = move |store: &SnapshotStore| {
             let begun = Instant::now();
-            let origin = &node.events.journal().origin;
-            origin
-                .note_copy(from, &offered.membership, offered.last_included.index)
-                .map_err(|error| error.to_string())?;
-            let (record, receipt) = node.snapshots.mark_received(turn).map_err(|error| error.to_string())?;
+            node.events.journal().origin.note_copy(from, &offered.membership, offered.last_included.index)?;
+            let (record, receipt) = store.mark_received(turn)?;
             let last_included = record.at();
             let (bytes, verifying_ms) = (record.metadata.size.saturating_sub(offset), milliseconds(begun.elapsed()));
             let index = last_included.index;
@@ -130,11 +121,11 @@ impl SnapshotSink for Receiver {
             node.work.snapshots_received.add(1);
             node.events.report(Input::SnapshotReceived { from, term, last_included, membership });
             if !node.events.takes_calls() {
-                node.snapshots.forget_receipt();
+                store.forget_receipt();
             }
             Ok((last_included, receipt))
         };
-        let (last_included, receipt) = blocking(mark).await?;
+        let (last_included, receipt) = on_store(&store, mark).await?;
         // Without an answer the node has ended.
         Ok(receipt.await.unwrap_or(false).then_some(last_included))
     }

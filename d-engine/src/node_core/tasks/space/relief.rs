@@ -11,6 +11,7 @@ use crate::data_dir::reserve;
 use crate::host::room::{Level, Room};
 use crate::node_core::NodeCore;
 use crate::node_core::tasks::Rounds;
+use crate::transport::snapshots::on_store;
 use crate::util::fs::size_on_disk;
 use crate::util::threads::spawn_blocking;
 use crate::view::log_sizes::LogSizes;
@@ -49,8 +50,12 @@ pub(crate) async fn run(rounds: Rounds, dir: OpenDirectory, sizes: Arc<LogSizes>
             && now.applied > covered
             && allocated_log_bytes(&dir).await >= SHORT_LOG_BYTES_MIN.max(snapshot_bytes / 8);
         let is_due = has_shrunk || is_long || is_log_worth_purging(sizes.bytes_after(since), snapshot_bytes, room);
-        if room.level == Level::Short && node.config.snapshot.kept <= KEPT_MAX && node.snapshots.kept().len() > 1 {
-            remove_spare_snapshot(&node).await;
+        if room.level == Level::Short
+            && node.config.snapshot.kept <= KEPT_MAX
+            && node.snapshots.kept().len() > 1
+            && let Err(error) = on_store(&node.snapshots, |store| store.remove_spares()).await
+        {
+            tracing::warn!(node = node.id(), %error, "cannot verify the newest snapshot, so the older one is kept");
         }
         if !is_due {
             previous.keys = previous.keys.max(now.keys);
@@ -101,13 +106,6 @@ async fn allocated_log_bytes(dir: &OpenDirectory) -> u64 {
 fn is_log_worth_purging(log_bytes: u64, snapshot_bytes: u64, room: Room) -> bool {
     let min = if room.level == Level::Short { snapshot_bytes / 8 } else { snapshot_bytes / 2 };
     log_bytes >= min.max(room.headroom / 4)
-}
-
-async fn remove_spare_snapshot(node: &NodeCore) {
-    let store = Arc::clone(&node.snapshots);
-    if let Ok(Err(error)) = spawn_blocking(move || store.remove_spares()).await {
-        tracing::warn!(node = node.id(), %error, "cannot verify the newest snapshot, so the older one is kept");
-    }
 }
 
 /// Lets the state machine rewrite its own files without the deleted data.
