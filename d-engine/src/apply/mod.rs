@@ -57,8 +57,8 @@ pub(crate) struct Applier {
     log: Arc<dyn LogStore>,
     runtime: Handle,
     read_chunk_bytes: usize,
-    /// The end of the log when the node started.
-    replay_until: u64,
+    /// The end of the log when the node started. Up to there, the replica checks that its data fits in memory.
+    pub(crate) replay_until: u64,
     applied: Arc<AtomicU64>,
     writes: PendingWrites,
     reads: PendingReads,
@@ -66,12 +66,15 @@ pub(crate) struct Applier {
     decided: Vec<Decided>,
     /// The first entry of each term in the chunk that is being applied.
     terms: Vec<LogId>,
-    recent: Arc<Mutex<RecentResults>>,
+    /// The latest results that no caller on this node was waiting for.
+    pub(crate) recent: Arc<Mutex<RecentResults>>,
     snapshots: Snapshots,
     reclaim: Reclaim,
-    checks: Option<Checks>,
-    promotions: Arc<Promotions>,
-    access_floor: Arc<AccessFloor>,
+    pub(crate) checks: Option<Checks>,
+    /// Records the learners that are meant to vote.
+    pub(crate) promotions: Arc<Promotions>,
+    /// Records access changes before they are applied.
+    pub(crate) access_floor: Arc<AccessFloor>,
     clock: Ticks,
     /// Whether threads other than the apply thread may apply entries.
     may_apply_elsewhere: bool,
@@ -86,14 +89,13 @@ pub(crate) struct Applier {
 impl Applier {
     /// `applied` holds the state machine's last applied index. The applier keeps it up to date.
     pub(crate) fn new(
-        machine: Arc<dyn StateMachine>,
         log: Arc<dyn LogStore>,
-        runtime: Handle,
         read_chunk_bytes: usize,
         applied: Arc<AtomicU64>,
         snapshots: Snapshots,
         clock: Ticks,
     ) -> Self {
+        let (machine, runtime) = (Arc::clone(&snapshots.machine), snapshots.runtime.clone());
         // Never block the only thread of a single-threaded runtime, however briefly.
         let has_others = runtime.runtime_flavor() != RuntimeFlavor::CurrentThread;
         Self {
@@ -104,12 +106,12 @@ impl Applier {
             read_chunk_bytes,
             replay_until: 0,
             applied,
-            writes: PendingWrites::new(),
-            reads: PendingReads::new(),
+            writes: PendingWrites::default(),
+            reads: PendingReads::default(),
             decided: Vec::new(),
             terms: Vec::new(),
             recent: Arc::default(),
-            reclaim: Reclaim::new(snapshots.store().newest().map_or(0, |record| record.metadata.size)),
+            reclaim: Reclaim::new(snapshots.last_size()),
             snapshots,
             checks: None,
             promotions: Arc::default(),
@@ -121,35 +123,6 @@ impl Applier {
             failed: None,
             gave_up: false,
         }
-    }
-
-    /// Makes this replica participate in consistency checks.
-    pub(crate) fn with_checks(mut self, checks: Checks) -> Self {
-        self.checks = Some(checks);
-        self
-    }
-
-    /// Makes this replica check that its data fits in memory while it replays the entries up to `index`.
-    pub(crate) fn with_replay_until(mut self, index: u64) -> Self {
-        self.replay_until = index;
-        self
-    }
-
-    /// Makes this replica record the learners that are meant to vote in `promotions`.
-    pub(crate) fn with_promotions(mut self, promotions: Arc<Promotions>) -> Self {
-        self.promotions = promotions;
-        self
-    }
-
-    /// Makes this replica record its access changes before it applies them.
-    pub(crate) fn with_access_floor(mut self, floor: Arc<AccessFloor>) -> Self {
-        self.access_floor = floor;
-        self
-    }
-
-    /// The latest results that no caller on this node was waiting for.
-    pub(crate) fn recent_results(&self) -> Arc<Mutex<RecentResults>> {
-        Arc::clone(&self.recent)
     }
 
     /// How the apply thread should wait for the next job.
@@ -220,7 +193,7 @@ impl Applier {
         self.reclaim.finish();
         self.writes.stop();
         // A custom state machine may write by path, and so into a directory that has taken the place of the node's.
-        let flush = || if self.snapshots.store().check_place().is_ok() { self.machine.flush() } else { Ok(()) };
+        let flush = || if self.snapshots.store.check_place().is_ok() { self.machine.flush() } else { Ok(()) };
         if (self.failed.is_none() || self.gave_up)
             && let Err(error) = flush().and_then(|()| self.machine.stop())
         {
@@ -261,7 +234,7 @@ impl Applier {
             ApplyJob::Install { .. } => {}
             ApplyJob::Discard { last_included } => {
                 let has_state = self.applied.load(Ordering::Relaxed) >= last_included.index;
-                self.snapshots.store().discard(last_included, has_state);
+                self.snapshots.store.discard(last_included, has_state);
             }
             ApplyJob::Snapshot { reply } => match &self.failed {
                 None => self.snapshots.request(reply, events),
@@ -306,20 +279,13 @@ impl Applier {
     /// Replaces the state with a received snapshot. If the state machine rejects the file, the old state remains.
     fn install(&mut self, last_included: LogId, events: &EventLoop) {
         self.checks.iter_mut().for_each(Checks::interrupt);
-        let (queue, runtime) = (Arc::clone(&self.snapshots.queue), self.runtime.clone());
-        let result = retry_while_short(
-            "installing a snapshot",
-            events,
-            || is_over(&queue),
-            || {
-                // A shortage leaves the old state, so the installation can be retried.
-                self.snapshots.install(last_included, &runtime).map_err(|error| match error {
-                    Error::Io { doing, source } => Error::refused(doing, source),
-                    other => other,
-                })
-            },
-        );
-        let ok = match result {
+        let queue = Arc::clone(&self.snapshots.queue);
+        // A shortage leaves the old state, so the installation can be retried.
+        let install = || match self.snapshots.install(last_included) {
+            Err(Error::Io { doing, source }) => Err(Error::refused(doing, source)),
+            result => result,
+        };
+        let ok = match retry_while_short("installing a snapshot", events, || is_over(&queue), install) {
             Ok(()) => true,
             Err(error) if error.severity() == Severity::Retryable => {
                 self.gave_up = true;
@@ -334,7 +300,7 @@ impl Applier {
             }
             Err(error) => {
                 tracing::error!(%error, "failed to install a received snapshot; keeping the previous state");
-                self.snapshots.store().discard(last_included, false);
+                self.snapshots.store.discard(last_included, false);
                 false
             }
         };

@@ -112,7 +112,7 @@ struct Unmeasured {
 
 impl Progress {
     /// The progress of a starting node, whose last applied command is `label`.
-    pub(crate) fn new(label: Label, store: &SnapshotStore) -> Self {
+    pub(crate) fn new(label: Label, store: &SnapshotStore, scales_entries: bool) -> Self {
         let last = store.newest();
         let sizes = LogSizes::default();
         sizes.push(label.at.index, 0);
@@ -128,7 +128,7 @@ impl Progress {
             covered_bytes: 0,
             unmeasured: None,
             is_log_measurable: None,
-            scales_entries: false,
+            scales_entries,
             last_at: last.as_ref().map_or(0, |record| record.at().index),
             last_size: last.map_or(0, |record| record.metadata.size),
             last_made: Instant::now(),
@@ -141,11 +141,6 @@ impl Progress {
             measured_at: Instant::now(),
             demanded_at: Instant::now(),
         }
-    }
-
-    /// Sets whether the number of entries between snapshots grows with the state.
-    pub(crate) fn with_scaled_entries(self, scales_entries: bool) -> Self {
-        Self { scales_entries, ..self }
     }
 
     /// The sizes of the applied entries. The first span ends at the last entry that an earlier run has applied, and starts out empty.
@@ -198,10 +193,6 @@ impl Progress {
 }
 
 impl Snapshots {
-    pub(crate) fn store(&self) -> &SnapshotStore {
-        &self.store
-    }
-
     /// The cluster of the entries seen so far, or 0.
     pub(crate) fn cluster(&self) -> u128 {
         self.progress.newest_configuration.as_ref().map_or(0, |configuration| configuration.membership.cluster)
@@ -427,10 +418,8 @@ impl Snapshots {
     /// Handles the outcome of a build.
     pub(crate) fn built(&mut self, built: Built, events: &EventLoop) {
         let Built { at, result } = built;
-        if let Some(thread) = self.progress.building.take() {
-            // The thread is about to exit. If it panicked, `result` already reports that.
-            let _ = thread.join();
-        }
+        // The thread is about to exit. If it panicked, `result` already reports that.
+        self.finish();
         // If the flush has failed, the checkpoint's own flush reports that.
         let Some(at) = at else { return self.build(events) };
         let served = std::mem::take(&mut self.progress.served);
@@ -469,7 +458,7 @@ impl Snapshots {
     }
 
     /// Loads the received snapshot that is marked for installation into the state machine.
-    pub(crate) fn install(&mut self, at: LogId, runtime: &Handle) -> Result<(), Error> {
+    pub(crate) fn install(&mut self, at: LogId) -> Result<(), Error> {
         let marked = self.store.marked().filter(|(record, _)| record.at() == at);
         let (record, path) =
             marked.ok_or_else(|| Error::invalid(format!("no snapshot for entry {at} has been received")))?;
@@ -484,7 +473,7 @@ impl Snapshots {
         }
         self.machine.set_cluster(record.metadata.cluster);
         let loading = is_in_place.then(|| self.store.begin_loading());
-        runtime.block_on(self.machine.apply_snapshot_from_file(&record.metadata, path))?;
+        self.runtime.block_on(self.machine.apply_snapshot_from_file(&record.metadata, path))?;
         drop(loading);
         self.store.installed(at);
         let installing_ms = milliseconds(begun.elapsed());
@@ -499,7 +488,7 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Waits at shutdown for the build in progress.
+    /// Waits for the build in progress.
     pub(crate) fn finish(&mut self) {
         if let Some(thread) = self.progress.building.take() {
             let _ = thread.join();

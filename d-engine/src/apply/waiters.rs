@@ -11,6 +11,7 @@ use crate::event_loop::{Applied, Pruning, Refusal, ReplySender};
 use crate::util::spans;
 
 /// Callers whose commands have been appended to the log, ordered by index.
+#[derive(Default)]
 pub(crate) struct PendingWrites {
     waiting: VecDeque<(LogId, ReplySender<Applied>)>,
     pruning: Pruning,
@@ -27,10 +28,6 @@ pub(crate) enum Decided {
 }
 
 impl PendingWrites {
-    pub(crate) fn new() -> Self {
-        Self { waiting: VecDeque::new(), pruning: Pruning::new() }
-    }
-
     /// Registers a caller that waits for the entry `at`.
     ///
     /// After a truncation, an index can be reassigned while an earlier caller still waits for it. Both keep waiting:
@@ -56,11 +53,7 @@ impl PendingWrites {
     /// Moves the callers whose outcome `entries` determine into `decided`.
     pub(crate) fn decide(&mut self, entries: &[Entry], decided: &mut Vec<Decided>) {
         for entry in entries {
-            while let Some((at, _)) = self.waiting.front() {
-                if at.index > entry.index {
-                    break;
-                }
-                let Some((at, reply)) = self.waiting.pop_front() else { break };
+            while let Some((at, reply)) = self.waiting.pop_front_when(|(at, _)| at.index <= entry.index) {
                 decided.push(match at {
                     at if at.index < entry.index => Decided::Passed(reply),
                     at if at == entry.id() && entry.kind == EntryKind::Command => {
@@ -120,6 +113,7 @@ pub(crate) fn not_leader(reply: ReplySender<Applied>) {
 }
 
 /// Readers that wait until their index is applied.
+#[derive(Default)]
 pub(crate) struct PendingReads {
     waiting: BTreeMap<u64, Vec<ReplySender<()>>>,
     len: usize,
@@ -127,10 +121,6 @@ pub(crate) struct PendingReads {
 }
 
 impl PendingReads {
-    pub(crate) fn new() -> Self {
-        Self { waiting: BTreeMap::new(), len: 0, pruning: Pruning::new() }
-    }
-
     /// Registers a reader that waits for `index`.
     pub(crate) fn insert(&mut self, index: u64, reply: ReplySender<()>) {
         self.waiting.entry(index).or_default().push(reply);
@@ -191,7 +181,7 @@ mod tests {
 
     #[test]
     fn callers_that_have_gone_are_forgotten_before_they_pile_up() {
-        let (mut writes, mut reads) = (PendingWrites::new(), PendingReads::new());
+        let (mut writes, mut reads) = (PendingWrites::default(), PendingReads::default());
         let events = EventLoop::new(Bounds { calls: 1, bytes: 0, messages: 1 });
         let mut taken = Vec::new();
         let mut kept = Vec::new();
@@ -224,7 +214,7 @@ mod tests {
 
     #[test]
     fn an_entry_of_another_term_means_that_the_command_has_no_effect() {
-        let mut pending = PendingWrites::new();
+        let mut pending = PendingWrites::default();
         let mut answers = Vec::new();
         for (index, (reply, answer)) in (5..).zip(callers(3)) {
             pending.insert(LogId::new(1, index), reply);
@@ -238,7 +228,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_relayed_result_answers_only_the_caller_with_the_same_index_and_term() {
-        let mut pending = PendingWrites::new();
+        let mut pending = PendingWrites::default();
         let mut answers = Vec::new();
         for ((term, index), (reply, answer)) in [(1, 4), (1, 5), (2, 6), (1, 7)].into_iter().zip(callers(4)) {
             pending.insert(LogId::new(term, index), reply);
@@ -252,7 +242,7 @@ mod tests {
 
     #[test]
     fn a_place_given_twice_is_decided_by_what_is_applied_there() {
-        let mut pending = PendingWrites::new();
+        let mut pending = PendingWrites::default();
         let mut four = callers(4);
         let (last, mut new_answer) = four.pop().unwrap();
         let mut answers = Vec::new();

@@ -31,7 +31,7 @@ impl ApplyWorker {
         Self { queue, applier: Combiner::new() }
     }
 
-    pub(crate) fn queue(&self) -> &ApplyQueue {
+    pub(crate) fn queue(&self) -> &Arc<ApplyQueue> {
         &self.queue
     }
 

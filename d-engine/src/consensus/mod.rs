@@ -117,7 +117,7 @@ impl Consensus {
             sendings: BTreeMap::new(),
             snapshot_retries: BTreeMap::new(),
             retain_from: None,
-            pruning: Pruning::new(),
+            pruning: Pruning::default(),
             status_age: StatusAge::new(),
             round_trips: RoundTrips::new(),
             traced_writes: TracedWrites::default(),

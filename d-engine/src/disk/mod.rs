@@ -85,7 +85,7 @@ impl Disk {
     /// Serves `queue` until it is closed and empty.
     pub(crate) fn run(mut self, queue: &DiskQueue, events: &EventLoop) {
         let mut jobs = Vec::new();
-        let space = self.space(queue, events);
+        let space = Space { queue, events };
         while queue.take_all(&mut jobs, None, Sleep::Light) {
             if jobs.is_empty() {
                 continue;
@@ -113,11 +113,6 @@ impl Disk {
         }
     }
 
-    fn space<'a>(&self, queue: &'a DiskQueue, events: &'a EventLoop) -> Space<'a> {
-        let (log, snapshots) = (Arc::clone(&self.log), Arc::clone(&self.snapshots));
-        Space { queue, events, log, snapshots, runtime: self.runtime.clone() }
-    }
-
     fn perform(&mut self, jobs: &mut Vec<DiskJob>, space: &Space<'_>) -> Result<(), Error> {
         for job in jobs.drain(..) {
             let write = match job {
@@ -128,25 +123,25 @@ impl Disk {
                     continue;
                 }
                 DiskJob::ClearDoubt => {
-                    space.wait_for(|| self.runtime.block_on(self.log.clear_doubt()))?;
+                    self.wait_for(space, || self.runtime.block_on(self.log.clear_doubt()))?;
                     tracing::info!("the log is no longer in doubt; this node participates in elections again");
                     continue;
                 }
             };
             if let Some(hard_state) = &write.hard_state {
                 self.flush(space)?;
-                space.wait_for(|| self.meta.save_hard_state(hard_state))?;
+                self.wait_for(space, || self.meta.save_hard_state(hard_state))?;
             }
             if let Some(up_to) = write.purge {
                 self.flush(space)?;
-                space.wait_for(|| self.runtime.block_on(self.log.purge(up_to)))?;
+                self.wait_for(space, || self.runtime.block_on(self.log.purge(up_to)))?;
                 self.snapshots.purged(up_to);
             }
             match write.replace_from {
                 Some(from) => {
                     self.append(space)?;
                     let replace = || self.log.replace_from(from, write.entries.clone());
-                    space.wait_for(|| self.runtime.block_on(replace()))?;
+                    self.wait_for(space, || self.runtime.block_on(replace()))?;
                     self.unflushed = true;
                 }
                 None => self.gather(write.entries, space)?,
@@ -176,7 +171,7 @@ impl Disk {
             let entries = std::mem::take(&mut self.appended);
             let start = self.log.is_write_durable().then(Instant::now);
             // Of each entry only the handle is copied.
-            space.wait_for(|| self.runtime.block_on(self.log.persist_entries(entries.clone())))?;
+            self.wait_for(space, || self.runtime.block_on(self.log.persist_entries(entries.clone())))?;
             if let Some(start) = start {
                 self.work.syncs.record(start.elapsed());
             }
@@ -188,44 +183,33 @@ impl Disk {
         self.append(space)?;
         if std::mem::take(&mut self.unflushed) && !self.log.is_write_durable() {
             let start = Instant::now();
-            space.wait_for(|| self.runtime.block_on(self.log.flush()))?;
+            self.wait_for(space, || self.runtime.block_on(self.log.flush()))?;
             self.work.syncs.record(start.elapsed());
         }
         Ok(())
     }
-}
 
-/// Retries a write that was refused for lack of space.
-struct Space<'a> {
-    queue: &'a DiskQueue,
-    events: &'a EventLoop,
-    log: Arc<dyn LogStore>,
-    snapshots: Arc<SnapshotStore>,
-    runtime: Handle,
-}
-
-impl Space<'_> {
     /// Writes, and retries while the system is short of space; gives up when the node shuts down.
-    fn wait_for(&self, mut write: impl FnMut() -> Result<(), Error>) -> Result<(), Error> {
+    fn wait_for(&self, space: &Space<'_>, mut write: impl FnMut() -> Result<(), Error>) -> Result<(), Error> {
         let mut is_refused = false;
         let write = || {
             if std::mem::replace(&mut is_refused, true) {
-                self.purge_ahead();
+                self.purge_ahead(space.queue);
             }
             write()
         };
-        retry_while_short("writing the log", self.events, || self.queue.is_closed(), write)
+        retry_while_short("writing the log", space.events, || space.queue.is_closed(), write)
     }
 
     /// Purges early what a later write is to purge: that may free the space which this one needs. Only entries that a snapshot of this
     /// node covers and that are in the log, so that nothing else is lost whatever comes in between. A failure is reported when the
     /// later write is done.
-    fn purge_ahead(&self) {
+    fn purge_ahead(&self, queue: &DiskQueue) {
         let purge = |job: &DiskJob| match job {
             DiskJob::Write(write) => write.purge,
             DiskJob::Begun { .. } | DiskJob::ClearDoubt => None,
         };
-        let Some(up_to) = self.queue.find(purge) else { return };
+        let Some(up_to) = queue.find(purge) else { return };
         let is_kept = self.snapshots.newest().is_some_and(|newest| newest.at().index >= up_to.index);
         let in_log = || self.runtime.block_on(self.log.entry(up_to.index));
         if is_kept
@@ -235,6 +219,12 @@ impl Space<'_> {
             let _ = self.runtime.block_on(self.log.purge(up_to));
         }
     }
+}
+
+/// What a write needs to wait for space.
+struct Space<'a> {
+    queue: &'a DiskQueue,
+    events: &'a EventLoop,
 }
 
 /// After a failure nothing is written any more.
@@ -290,7 +280,7 @@ mod tests {
             DiskJob::Write(Write { seq: index, entries, ..Write::default() })
         };
         let (queue, events) = (DiskQueue::new(), EventLoop::new(Bounds { calls: 1, bytes: 1, messages: 1 }));
-        let space = disk.space(&queue, &events);
+        let space = Space { queue: &queue, events: &events };
         disk.perform(&mut (1..=6).map(write).collect(), &space).unwrap();
         let appended = recorder.appended.lock().unwrap();
         assert_eq!(appended.len(), 2, "four and two");

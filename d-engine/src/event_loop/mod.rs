@@ -121,6 +121,7 @@ pub(crate) trait Apply: Send + Sync {
 }
 
 /// Decides when to prune abandoned calls: whenever the number of waiters has doubled since the last pruning.
+#[derive(Default)]
 pub(crate) struct Pruning {
     at: usize,
 }
@@ -129,16 +130,12 @@ impl Pruning {
     /// Pruning is not worthwhile with fewer waiters than this.
     pub(crate) const MIN: usize = 1 << 12;
 
-    pub(crate) fn new() -> Self {
-        Self { at: Self::MIN }
-    }
-
     pub(crate) fn is_due(&self, waiting: usize) -> bool {
-        waiting >= self.at
+        waiting >= self.at.max(Self::MIN)
     }
 
     pub(crate) fn done(&mut self, left: usize) {
-        self.at = Self::MIN.max(left.saturating_mul(2));
+        self.at = left.saturating_mul(2);
     }
 }
 

@@ -42,6 +42,7 @@ use crate::transport::{Alone, Transport};
 #[cfg(feature = "server")]
 use crate::transport::{connector::Connector, tcp::Tcp};
 use crate::util::clock::Clock;
+use crate::util::queue::Queue;
 use crate::util::threads::spawn;
 use crate::view::View;
 use crate::{NodeConfig, StartupError};
@@ -76,24 +77,11 @@ pub(crate) fn start(setup: Setup) -> BoxFuture<'static, Started> {
 }
 
 async fn run(setup: Setup) -> Started {
-    let Setup {
-        mut config,
-        layout,
-        dir,
-        store_dirs,
-        expected,
-        shutdown,
-        storage,
-        machine,
-        is_machine_given,
-        router,
-        clock,
-        disk_delay,
-    } = setup;
-    let Storage { log, meta, is_volatile, never_waits, .. } = storage;
+    let Setup { mut config, layout, store_dirs, expected, machine, is_machine_given, router, clock, .. } = setup;
+    let Storage { log, meta, is_volatile, never_waits, .. } = setup.storage;
     let remembered = Arc::new(RememberedMeta::new(meta));
     let meta: Arc<dyn d_engine_core::MetaStore> = Arc::<RememberedMeta>::clone(&remembered);
-    let dir = dir.filter(|_| !is_volatile);
+    let dir = setup.dir.filter(|_| !is_volatile);
     for warning in config.warnings() {
         tracing::warn!("{warning}");
     }
@@ -174,16 +162,14 @@ async fn run(setup: Setup) -> Started {
     let scrubbed =
         Scrubbed { log: Arc::clone(&log), meta: remembered, machine: Arc::clone(&machine), is_machine_given };
     let stores_here = never_waits.then(|| (Arc::clone(&log), Arc::clone(&meta)));
-    let disk =
-        Disk::new(Arc::clone(&log), meta, runtime.clone(), Arc::clone(&work), Arc::clone(&snapshots), disk_delay);
+    let disk = Disk::new(Arc::clone(&log), meta, runtime.clone(), work.clone(), snapshots.clone(), setup.disk_delay);
     let checks = Checks::new(&view, &events, recovered.applied.at.index, node.config.repair.scrub_bytes_per_s);
     let has_restarted = view.status().last.index > 0 || may_rejoin;
-    let progress =
-        Progress::new(recovered.applied, &snapshots).with_scaled_entries(node.config.scales_snapshot_entries());
+    let progress = Progress::new(recovered.applied, &snapshots, node.config.scales_snapshot_entries());
     let log_sizes = progress.sizes();
     let policy = Snapshots {
         node: node.id(),
-        machine: Arc::clone(&machine),
+        machine,
         policy: node.config.snapshot.clone(),
         runtime: runtime.clone(),
         queue: Arc::clone(&apply_queue),
@@ -192,19 +178,12 @@ async fn run(setup: Setup) -> Started {
         store: Arc::clone(&snapshots),
         work: Arc::clone(&work),
     };
-    let applier = Applier::new(
-        machine,
-        Arc::clone(&log),
-        runtime.clone(),
-        node.config.storage.read_chunk_bytes,
-        Arc::clone(&applied),
-        policy,
-        Ticks::new(node.id(), Arc::clone(&clock), view.leadership()),
-    )
-    .with_promotions(Arc::clone(&view.promotions))
-    .with_access_floor(recovered.access_floor)
-    .with_replay_until(view.status().last.index)
-    .with_checks(checks);
+    let ticks = Ticks::new(node.id(), Arc::clone(&clock), view.leadership());
+    let mut applier = Applier::new(log.clone(), node.config.storage.read_chunk_bytes, applied.clone(), policy, ticks);
+    applier.promotions = Arc::clone(&view.promotions);
+    applier.access_floor = recovered.access_floor;
+    applier.replay_until = view.status().last.index;
+    applier.checks = Some(checks);
     let applying = Arc::new(ApplyWorker::new(Arc::clone(&apply_queue)));
     let consensus = Consensus::new(consensus::Parts {
         core,
@@ -220,7 +199,7 @@ async fn run(setup: Setup) -> Started {
         snapshots,
         transfer_bytes_per_s: node.config.snapshot.transfer_bytes_per_s,
         work,
-        recent_results: applier.recent_results(),
+        recent_results: Arc::clone(&applier.recent),
         stall_limit: node.config.stall_limit(),
     });
     let threads = spawn_threads(&node, (disk, Arc::clone(&disk_queue)), (applier, applying), consensus);
@@ -237,7 +216,7 @@ async fn run(setup: Setup) -> Started {
     let standing = Task { layout, expected, marker: rejoining, dir: dir.clone(), others };
     threads.extend(tasks::start(&node, Startup { stores, dir, store_dirs, has_restarted, standing, log_sizes }));
     let ending = Arc::new(Shutdown::new(Arc::clone(&node), threads));
-    watch_shutdown(shutdown, &ending);
+    watch_shutdown(setup.shutdown, &ending);
     Ok((node, ending))
 }
 
@@ -368,30 +347,9 @@ fn spawn_threads(
     consensus: Consensus,
 ) -> std::io::Result<Vec<JoinHandle<()>>> {
     let (id, events) = (node.id(), &node.events);
-    let fail = || {
-        let events = Arc::clone(events);
-        move |why| events.report(Input::StorageFailed { why })
-    };
-    let (queue, to, fail_disk) = (Arc::clone(&writes), Arc::clone(events), fail());
-    let after = Arc::clone(&writes);
-    let disk = spawn(
-        format!("d-engine-{id}-disk"),
-        move || disk.run(&queue, &to),
-        move |why| {
-            after.abandon();
-            fail_disk(why);
-        },
-    )?;
-    let (worker, to, fail_apply) = (Arc::clone(&applying), Arc::clone(events), fail());
-    let after = Arc::clone(&applying);
-    let apply = spawn(
-        format!("d-engine-{id}-apply"),
-        move || worker.serve(applier, &to),
-        move |why| {
-            after.queue().abandon();
-            fail_apply(why);
-        },
-    )?;
+    let disk = spawn_worker(node, "disk", &writes, move |queue, events| disk.run(queue, events))?;
+    let worker = Arc::clone(&applying);
+    let apply = spawn_worker(node, "apply", applying.queue(), move |_, events| worker.serve(applier, events))?;
     let queues = CloseOnDrop { disk: writes, applying };
     let late = Arc::clone(events);
     let run = move || {
@@ -406,6 +364,22 @@ fn spawn_threads(
         events.abandon();
     })?;
     Ok(vec![consensus, disk, apply])
+}
+
+/// Starts the thread that serves `queue`. Its panic fails the node.
+fn spawn_worker<T: Send + 'static>(
+    node: &NodeCore,
+    name: &str,
+    queue: &Arc<Queue<T>>,
+    serve: impl FnOnce(&Queue<T>, &EventLoop) + Send + 'static,
+) -> std::io::Result<JoinHandle<()>> {
+    let (served, to) = (Arc::clone(queue), Arc::clone(&node.events));
+    let (queue, events) = (Arc::clone(queue), Arc::clone(&node.events));
+    let on_panic = move |why| {
+        queue.abandon();
+        events.report(Input::StorageFailed { why });
+    };
+    spawn(format!("d-engine-{}-{name}", node.id()), move || serve(&served, &to), on_panic)
 }
 
 /// However the event loop ends, the threads behind it end as well.

@@ -117,14 +117,12 @@ impl Stage {
             runtime: tokio.handle().clone(),
             queue: Arc::clone(&queue),
             events: std::sync::Weak::new(),
-            progress: Progress::new(Label::default(), &store),
+            progress: Progress::new(Label::default(), &store, false),
             store,
         };
         let (leader, leadership) = watch::channel(Leadership { term: 1, leader: Some(if leads { 1 } else { 2 }) });
         let mut handler = Applier::new(
-            machine.clone(),
             MemStorageEngine::new().log_store(),
-            tokio.handle().clone(),
             1 << 20,
             Arc::default(),
             snapshots,
