@@ -288,8 +288,15 @@ impl Making<'_> {
     /// Keeps what was built in the snapshot store as the snapshot of `at`.
     fn keep(&self, snapshots: &SnapshotStore, at: LogId, sum: SnapshotChecksum) -> Result<Arc<Record>, Error> {
         let configuration = Configuration { index: at.index, membership: self.membership.clone() };
-        snapshots.keep_built(at, &configuration, sum)?;
+        snapshots.keep_built(at, &configuration, sum, None)?;
         snapshots.newest().ok_or_else(|| Error::invalid("the snapshot is missing from the snapshot store"))
+    }
+
+    /// Takes a snapshot of the present state, and returns its last entry.
+    fn take_snapshot(&self, snapshots: &SnapshotStore) -> Result<LogId, Error> {
+        let at = self.stores.machine.last_applied();
+        let sum = self.runtime.block_on(self.stores.machine.generate_snapshot_data(snapshots.begin_build()?, at))?;
+        self.keep(snapshots, at, sum).map(|_| at)
     }
 
     /// Applies the changes that were requested for the new cluster, each as an entry of its own.

@@ -367,7 +367,7 @@ impl Snapshots {
         self.on_thread(Some(at), move || {
             let is_hashed = view.hashes_whole_file();
             let sum = store.build(machine.is_key_value(), |dir| view.write(dir))?;
-            store.keep_hashed(at, configuration_of(&label)?, sum, is_hashed.then_some(sum))?;
+            store.keep_built(at, configuration_of(&label)?, sum, is_hashed.then_some(sum))?;
             flush_data_on_disk(&*machine);
             Ok(())
         })
@@ -404,7 +404,7 @@ impl Snapshots {
         let sum = self.store.build(self.machine.is_key_value(), |dir| {
             self.runtime.block_on(self.machine.generate_snapshot_data(dir.to_path_buf(), label.at))
         })?;
-        self.store.keep_built(label.at, configuration_of(&label)?, sum)?;
+        self.store.keep_built(label.at, configuration_of(&label)?, sum, None)?;
         flush_data_on_disk(&*self.machine);
         Ok(())
     }

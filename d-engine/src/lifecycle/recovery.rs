@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use d_engine_api::PartNames;
 use d_engine_core::command::unix_time_ms;
-use d_engine_core::{Error, HardState, LogId, LogStore, LogSummary, MetaStore, StateMachine};
+use d_engine_core::{Error, HardState, LogStore, LogSummary, MetaStore, StateMachine};
 use d_engine_raft::{Boot, Driver, Input, Restored, Resume};
 use tokio::runtime::Handle;
 
@@ -150,9 +150,18 @@ fn restore(
         }
     }
     restored.last_applied = machine.last_applied();
-    if restored.last_applied.index < restored.log.purged.index {
-        // The machine's last writes before a crash are lost, and the log that would give them again is purged.
-        reinstall(machine, restored.log.purged, snapshots, runtime)?;
+    // The machine's last writes before a crash may be lost, and the log that would give them again purged. Unless the newest snapshot
+    // reaches the purge boundary, the start is then refused.
+    let purged = restored.log.purged.index;
+    if restored.last_applied.index < purged
+        && let Some((record, path)) = snapshots.newest_path().filter(|(record, _)| record.at().index >= purged)
+    {
+        tracing::info!(
+            index = record.at().index,
+            "the state machine's last applied entry precedes the start of the log; restoring the state from a snapshot"
+        );
+        // The snapshot stays until a newer one exists, so the next start can do the same.
+        install(machine, &record, &path, false, runtime)?;
         restored.last_applied = machine.last_applied();
     }
     let Some(record) = snapshots.newest() else { return Ok(restored) };
@@ -175,24 +184,6 @@ fn install_marked(machine: &dyn StateMachine, record: &Record, path: PathBuf, ru
         }
         Err(error) => Err(error),
     }
-}
-
-/// Installs the newest snapshot, if it reaches the purge boundary; otherwise the start will be refused.
-fn reinstall(
-    machine: &dyn StateMachine,
-    purged: LogId,
-    snapshots: &SnapshotStore,
-    runtime: &Handle,
-) -> Result<(), Error> {
-    if let Some((record, path)) = snapshots.newest_path().filter(|(record, _)| record.at().index >= purged.index) {
-        tracing::info!(
-            index = record.at().index,
-            "the state machine's last applied entry precedes the start of the log; restoring the state from a snapshot"
-        );
-        // The snapshot stays until a newer one exists, so the next start can do the same.
-        install(machine, &record, &path, false, runtime)?;
-    }
-    Ok(())
 }
 
 /// Installs a snapshot. If that fails, the file's checksum decides whether it is damaged, because a state machine cannot tell a
@@ -258,7 +249,9 @@ pub(crate) fn boot() -> Result<Boot, StartupError> {
 mod tests {
     use super::*;
 
-    use d_engine_core::{ClusterSettings, Entry, EntryKind, Identity, KvCommand, Member, MemberKind, Membership};
+    use d_engine_core::{
+        ClusterSettings, Entry, EntryKind, Identity, KvCommand, LogId, Member, MemberKind, Membership,
+    };
     use d_engine_core::{SnapshotChecksum, StorageEngine as _};
     use d_engine_file::{FileKvStore, FileStorageEngine};
     use d_engine_kv::KvStateMachine;

@@ -98,7 +98,7 @@ impl Survivor {
         let (dir, runtime) = (dir.as_ref().to_path_buf(), Handle::current());
         blocking(move || {
             let dir = Self::admit(&dir, false)?;
-            let stores = open(&dir).map_err(RebuildError::storage(StartupStep::OpeningDirectory.phrase()))?;
+            let stores = open(&dir).map_err(StartupStep::OpeningDirectory.failed())?;
             Self::look(dir, Arc::new(open), stores, &runtime)
         })
         .await
@@ -132,8 +132,7 @@ impl Survivor {
         if *is_volatile {
             return Err(not_recoverable(&dir, "its storage engine is not persistent".to_owned()));
         }
-        let hard_state =
-            meta.load_hard_state().map_err(RebuildError::storage(StartupStep::ReadingHardState.phrase()))?;
+        let hard_state = meta.load_hard_state().map_err(StartupStep::ReadingHardState.failed())?;
         let identity = hard_state.and_then(|state| state.identity).filter(|identity| identity.formed);
         let (Some(HardState { term, .. }), Some(identity)) = (hard_state, identity) else {
             // Entries or a state without a hard state show that files are missing.
@@ -174,8 +173,6 @@ impl Survivor {
         if membership.member(identity.node).is_none() {
             return Err(not_recoverable(&dir, format!("node {} was removed from its cluster", identity.node)));
         }
-        let runtime = runtime.clone();
-        let access_off = false;
         Ok(Self {
             dir,
             open,
@@ -183,7 +180,7 @@ impl Survivor {
             _meta: stores.meta,
             machine: Some(stores.machine),
             names,
-            runtime,
+            runtime: runtime.clone(),
             term,
             identity,
             membership,
@@ -192,7 +189,7 @@ impl Survivor {
             last,
             is_membership_lost,
             archive: None,
-            access_off,
+            access_off: false,
             revisions: Revisions::Keep,
             salvaged: None,
         })
@@ -361,13 +358,10 @@ impl Survivor {
             )?;
         }
         making.adjust(self.access_off, self.revisions)?;
-        let at = machine.last_applied();
-        if at.index == 0 {
+        if machine.last_applied().index == 0 {
             return Err(Error::invalid("nothing was ever written to this cluster; bootstrap a new cluster instead"));
         }
-        let build = snapshots.begin_build()?;
-        let sum = runtime.block_on(machine.generate_snapshot_data(build, at))?;
-        making.keep(&snapshots, at, sum)?;
+        let at = making.take_snapshot(&snapshots)?;
         drop((snapshots, machine));
         making.finish(at, self.term.max(self.last.term), &self.names.state_machine)?;
         Ok(at)

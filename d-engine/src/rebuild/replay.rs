@@ -21,7 +21,7 @@ use crate::data_dir::machine_name;
 use crate::snapshots::archive::{Archive, ArchiveHead, SaveOptions, check_place, save};
 use crate::snapshots::store::{Configuration, SnapshotStore, settle_data};
 use crate::transport::snapshots::source;
-use crate::util::fs::{create, io_error, parent};
+use crate::util::fs::{io_error, parent};
 
 /// Applies `entries` to the state in `base`, and saves the result as a new archive at `out`.
 ///
@@ -115,7 +115,8 @@ impl Loaded {
         if let Some(found) = head.names.as_ref().filter(|found| !names.may_read(&found.state_machine)) {
             return Err(other_machine(base, &found.state_machine));
         }
-        let file = extract(base, &scratch).map_err(failed)?;
+        let file = scratch.subdirectory("base").map_err(failed)?.join("snapshot.bin");
+        base.extract(&file).map_err(failed)?;
         match runtime.block_on(stores.machine.apply_snapshot_from_file(&head.metadata, file.clone())) {
             // The checksums show that these are the bytes that some state machine wrote.
             Err(Error::Corrupt { .. }) if head.names.is_none() => return Err(other_machine(base, UNNAMED_MACHINE)),
@@ -135,14 +136,6 @@ impl Loaded {
         machine.stop()?;
         Ok(snapshot)
     }
-}
-
-/// Copies the archive's snapshot into a file of its own.
-fn extract(base: &mut Archive, scratch: &Scratch) -> Result<PathBuf, Error> {
-    let path = scratch.subdirectory("base")?.join("snapshot.bin");
-    let mut file = create(&path).map_err(io_error("creating", &path))?;
-    std::io::copy(&mut base.snapshot()?, &mut file).map_err(io_error("writing", &path))?;
-    Ok(path)
 }
 
 /// Passes the commands among consecutive log entries to a state machine.
@@ -241,7 +234,7 @@ pub(super) fn snapshot_of(
 ) -> Result<Box<dyn SnapshotSource>, Error> {
     let (at, place) = (machine.last_applied(), SnapshotStore::temporary(place, 1));
     let sum = write_snapshot(machine, runtime, &place.begin_build()?)?;
-    place.keep_built(at, &Configuration { index: at.index, membership: membership.clone() }, sum)?;
+    place.keep_built(at, &Configuration { index: at.index, membership: membership.clone() }, sum, None)?;
     let newest = place.open_newest()?;
     let (record, file) = newest.ok_or_else(|| Error::invalid("the snapshot disappeared after it was written"))?;
     Ok(source(node, names, &record, file, u64::MAX))

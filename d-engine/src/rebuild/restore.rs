@@ -13,7 +13,6 @@ use crate::data_dir::machine_name::{self, is_in_memory_snapshot, is_key_value_sn
 use crate::data_dir::restore_marker::{self, RESTORING};
 use crate::snapshots::archive::Archive;
 use crate::snapshots::store::{Record, SnapshotStore};
-use crate::util::fs::{create, io_error};
 
 /// The parameters of a restore: the node to create and the members of its new cluster.
 ///
@@ -219,7 +218,7 @@ fn fill(making: Making<'_>, mut archive: Archive, request: &Restore) -> Result<N
     let mut at = record.at();
     if request.access_off || revisions != Revisions::Keep {
         making.adjust(request.access_off, revisions).map_err(failed)?;
-        at = take_snapshot(&making, &snapshots).map_err(failed)?;
+        at = making.take_snapshot(&snapshots).map_err(failed)?;
     }
     making.finish(at, at.term, &names.state_machine).map_err(failed)?;
     Ok(NewCluster { cluster, at, revisions })
@@ -233,24 +232,11 @@ fn copy_snapshot(making: &Making<'_>, archive: &mut Archive) -> Result<(Snapshot
     };
     let snapshots = making.snapshots()?;
     let path = snapshots.begin_build()?.join("snapshot");
-    let copy = |archive: &mut Archive| -> Result<(), Error> {
-        let mut file = create(&path).map_err(io_error("creating", &path))?;
-        std::io::copy(&mut archive.snapshot()?, &mut file).map_err(io_error("writing", &path))?;
-        Ok(())
-    };
-    copy(archive)?;
+    archive.extract(&path)?;
     let record = making.keep(&snapshots, at, sum)?;
     if record.digest != digest {
         return Err(Error::corrupt(format!("{}: the file changed after it was verified", archive.path().display())));
     }
     let (record, path) = snapshots.newest_path().unwrap_or((record, path));
     Ok((snapshots, record, path))
-}
-
-/// Takes a snapshot of the present state, and returns its last entry.
-fn take_snapshot(making: &Making<'_>, snapshots: &SnapshotStore) -> Result<LogId, Error> {
-    let at = making.stores.machine.last_applied();
-    let sum = making.runtime.block_on(making.stores.machine.generate_snapshot_data(snapshots.begin_build()?, at))?;
-    making.keep(snapshots, at, sum)?;
-    Ok(at)
 }

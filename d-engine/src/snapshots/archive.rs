@@ -31,7 +31,7 @@ use d_engine_core::{
 };
 
 use crate::util::clock::milliseconds;
-use crate::util::fs::io_error;
+use crate::util::fs::{create, io_error};
 pub(crate) use writer::check_place;
 pub use writer::{SaveOptions, save, write_to};
 
@@ -224,6 +224,12 @@ impl Archive {
     /// Returns the SHA-256 digest of everything before the trailer, which identifies this archive.
     pub fn checksum(&self) -> SnapshotChecksum {
         self.checksum
+    }
+
+    /// Copies the snapshot into a file of its own.
+    pub(crate) fn extract(&mut self, path: &Path) -> Result<()> {
+        let mut file = create(path).map_err(io_error("creating", path))?;
+        std::io::copy(&mut self.snapshot()?, &mut file).map(drop).map_err(io_error("writing", path))
     }
 
     /// Returns a blocking reader over the snapshot in the archive. Each call starts again at the beginning.

@@ -115,7 +115,7 @@ impl SnapshotStore {
     pub(crate) fn open(dir: &Path, kept_max: usize, cluster: u128) -> Result<Self> {
         let (mut shelf, place) = (Shelf::default(), Place::open(dir));
         let replaced = dir.join(REPLACED);
-        match replaced.is_dir().then(|| files::load(&replaced).map(|record| dir.join(name_of(record.at())))) {
+        match replaced.is_dir().then(|| Record::load(&replaced).map(|record| dir.join(name_of(record.at())))) {
             Some(Ok(named)) if !named.exists() => {
                 place.rename(&replaced, &named).map_err(io_error("restoring", &named))?
             }
@@ -131,10 +131,10 @@ impl SnapshotStore {
         for path in entries {
             match path.file_name().and_then(|name| name.to_str()) {
                 Some(BUILDING | RECEIVING | DISCARDED | REPLACED) => place.remove(&path)?,
-                Some(INSTALLING) => match files::load(&path)? {
+                Some(INSTALLING) => match Record::load(&path)? {
                     // Without a cluster, the start discards the snapshot.
                     record if cluster == 0 || record.metadata.cluster == cluster => {
-                        shelf.marked = Some(Marked::new(record));
+                        shelf.marked = Some(Marked::new(Arc::new(record), None));
                     }
                     _ => tracing::warn!(path = %path.display(), "ignoring a snapshot from another cluster"),
                 },
@@ -146,33 +146,17 @@ impl SnapshotStore {
         // Best effort, because another user may own the directory.
         #[cfg(unix)]
         let _ = d_engine_core::directory::make_private(dir);
-        Ok(Self {
-            dir: dir.to_path_buf(),
-            is_temporary: false,
-            kept_max,
-            shelf: Mutex::new(shelf),
-            receiving: Mutex::default(),
-            place,
-            is_loading: AtomicBool::new(false),
-            portable_demands: Arc::default(),
-            is_state_damaged: false.into(),
-        })
+        Ok(Self::new(dir.to_path_buf(), false, kept_max, shelf, place))
     }
 
     /// An empty store that goes with the node.
     pub(crate) fn temporary(dir: PathBuf, kept_max: usize) -> Self {
-        let ((shelf, receiving, is_loading), place) = (Default::default(), Place::temporary(&dir));
-        Self {
-            dir,
-            is_temporary: true,
-            kept_max,
-            shelf,
-            receiving,
-            place,
-            is_loading,
-            is_state_damaged: false.into(),
-            portable_demands: Arc::default(),
-        }
+        Self::new(dir.clone(), true, kept_max, Shelf::default(), Place::temporary(&dir))
+    }
+
+    fn new(dir: PathBuf, is_temporary: bool, kept_max: usize, shelf: Shelf, place: Place) -> Self {
+        let (shelf, (receiving, is_loading, portable_demands, is_state_damaged)) = (shelf.into(), Default::default());
+        Self { dir, is_temporary, kept_max, shelf, receiving, place, is_loading, portable_demands, is_state_damaged }
     }
 
     // Poisoned locks are used on: what is under them is consistent wherever their holders could panic.
@@ -264,18 +248,9 @@ impl SnapshotStore {
         if is_key_value { self.place.with(&dir, write) } else { write(&dir) }
     }
 
-    /// Verifies what the state machine has written and keeps it: the log may be purged up to `at` afterwards.
+    /// Verifies what the state machine has written and keeps it: the log may be purged up to `at` afterwards. The file is not read if
+    /// its `digest` is known.
     pub(crate) fn keep_built(
-        &self,
-        at: LogId,
-        configuration: &Configuration,
-        checksum: SnapshotChecksum,
-    ) -> Result<()> {
-        self.keep_hashed(at, configuration, checksum, None)
-    }
-
-    /// Like [`keep_built`](Self::keep_built), but does not read the file if its `digest` is known.
-    pub(crate) fn keep_hashed(
         &self,
         at: LogId,
         configuration: &Configuration,
@@ -427,8 +402,7 @@ impl SnapshotStore {
             .map_err(io_error("marking", &self.dir))?;
         self.place.sync()?;
         let (receipt, outcome) = oneshot::channel();
-        let marked = Marked { receipt: Some(receipt), ..Marked::of(Arc::clone(&record)) };
-        shelf.marked = Some(marked);
+        shelf.marked = Some(Marked::new(Arc::clone(&record), Some(receipt)));
         Ok((record, outcome))
     }
 
@@ -441,7 +415,7 @@ impl SnapshotStore {
     /// Removes a received snapshot. `has_state`: this node holds its state all the same.
     pub(crate) fn discard(&self, at: LogId, has_state: bool) {
         let mut shelf = self.shelf();
-        let Some(marked) = shelf.marked.take_if(|marked| marked.record.at() == at) else { return };
+        let Some(mut marked) = shelf.marked.take_if(|marked| marked.record.at() == at) else { return };
         if let Err(error) = self.remove_installing() {
             tracing::warn!(%error, "failed to remove a snapshot that is no longer needed");
         }
@@ -475,10 +449,7 @@ impl SnapshotStore {
         let mut shelf = self.shelf();
         if let Some(marked) = shelf.marked.as_mut().filter(|marked| marked.record.at() == at) {
             marked.is_installed = true;
-            if let Some(receipt) = marked.receipt.take() {
-                // A sender that has gone asks again.
-                let _ = receipt.send(true);
-            }
+            marked.answer(true);
         }
     }
 
@@ -520,16 +491,12 @@ impl SnapshotStore {
 }
 
 impl Marked {
-    fn new(record: Record) -> Self {
-        Self::of(Arc::new(record))
+    fn new(record: Arc<Record>, receipt: Option<oneshot::Sender<bool>>) -> Self {
+        Self { record, is_installed: false, is_purged: false, receipt }
     }
 
-    fn of(record: Arc<Record>) -> Self {
-        Self { record, is_installed: false, is_purged: false, receipt: None }
-    }
-
-    fn answer(self, has_state: bool) {
-        if let Some(receipt) = self.receipt {
+    fn answer(&mut self, has_state: bool) {
+        if let Some(receipt) = self.receipt.take() {
             // A sender that has gone asks again.
             let _ = receipt.send(has_state);
         }
@@ -543,7 +510,7 @@ fn name_of(at: LogId) -> String {
 /// A kept snapshot; `None`, and a word about it, for what cannot be one of this node's.
 fn load_named(path: &Path, name: &str, cluster: u128) -> Option<Arc<Record>> {
     name.split_once('-')?;
-    match files::load(path) {
+    match Record::load(path) {
         Ok(record) if cluster != 0 && record.metadata.cluster == cluster => Some(Arc::new(record)),
         Ok(record) => {
             let theirs = format!("{:032x}", record.metadata.cluster);

@@ -46,7 +46,7 @@ impl Snapshots {
             saved => saved?,
         };
         let store = Arc::clone(&self.store);
-        self.on_thread(Some(label.at), move || store.keep_built(label.at, configuration_of(&label)?, sum))?;
+        self.on_thread(Some(label.at), move || store.keep_built(label.at, configuration_of(&label)?, sum, None))?;
         Ok(true)
     }
 }

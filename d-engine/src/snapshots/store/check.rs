@@ -99,7 +99,7 @@ pub(crate) fn newest_bytes(dir: &Path) -> u64 {
 /// Reads the snapshot in `dir` from the disk, and returns its record and its file. A missing or unreadable file is `Corrupt`.
 pub(crate) fn verify(dir: &Path, scrubber: &mut dyn Scrubber) -> Result<(Record, PathBuf)> {
     let path = dir.join(DATA);
-    let read = files::load(dir).and_then(|record| Ok((files::digest_from_disk(&path, scrubber)?, record)));
+    let read = Record::load(dir).and_then(|record| Ok((files::digest_from_disk(&path, scrubber)?, record)));
     match read {
         Ok(((digest, size), record)) if (digest, size) == (record.digest, record.metadata.size) => {
             checkpoint::is_in(dir).then(|| checkpoint::verify(dir)).transpose().map(|_| (record, path))

@@ -29,7 +29,15 @@ pub(crate) struct Record {
 impl Record {
     /// Reads the record of the snapshot in `dir`.
     pub(crate) fn load(dir: &Path) -> Result<Self> {
-        load(dir)
+        let path = dir.join(METADATA);
+        let bytes = fs::read(&path).map_err(io_error("reading", &path))?;
+        slot::check_len(TAG, bytes.len() as u64)
+            .and_then(|()| slot::load(TAG, &bytes))
+            .and_then(|slot| Self::decode(&slot.payload))
+            .map_err(|error| match error {
+                Error::Corrupt { place, .. } => Error::corrupt(format!("{}: {place}", path.display())),
+                other => other,
+            })
     }
 
     pub(crate) fn at(&self) -> LogId {
@@ -70,19 +78,6 @@ pub(super) fn save_index(dir: &Path, index: u64) -> Result<()> {
 /// What [`save_index`] wrote; 0 where there is nothing readable: then nothing is lost but the number.
 pub(super) fn load_index(dir: &Path) -> u64 {
     fs::read_to_string(dir.join(INDEX)).ok().and_then(|text| text.parse().ok()).unwrap_or(0)
-}
-
-/// Reads the record of a snapshot's directory.
-pub(super) fn load(dir: &Path) -> Result<Record> {
-    let path = dir.join(METADATA);
-    let bytes = fs::read(&path).map_err(io_error("reading", &path))?;
-    slot::check_len(TAG, bytes.len() as u64)
-        .and_then(|()| slot::load(TAG, &bytes))
-        .and_then(|slot| Record::decode(&slot.payload))
-        .map_err(|error| match error {
-            Error::Corrupt { place, .. } => Error::corrupt(format!("{}: {place}", path.display())),
-            other => other,
-        })
 }
 
 /// SHA-256 of a file and its length, by reading it.

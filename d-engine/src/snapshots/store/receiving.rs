@@ -42,7 +42,9 @@ impl Receiving {
 
     /// Appends a chunk, which must begin where the last one ended.
     pub(super) fn write(&mut self, turn: u64, offset: u64, chunk: &[u8]) -> Result<()> {
-        self.check_turn(turn)?;
+        if turn != self.turn {
+            return Err(Error::invalid("another sender has taken over the transfer of this snapshot"));
+        }
         let end = offset.saturating_add(chunk.len() as u64);
         if offset != self.written || end > self.record.metadata.size {
             return Err(Error::invalid(format!(
@@ -54,13 +56,6 @@ impl Receiving {
         self.file.write_all(chunk).and_then(|()| self.sum.write_all(chunk)).map_err(io_error("writing", &self.dir))?;
         self.written = end;
         Ok(())
-    }
-
-    pub(super) fn check_turn(&self, turn: u64) -> Result<()> {
-        if turn == self.turn {
-            return Ok(());
-        }
-        Err(Error::invalid("another sender has taken over the transfer of this snapshot"))
     }
 
     /// Verifies that every byte has arrived as announced, and makes file and metadata durable. Another file is removed.

@@ -16,7 +16,7 @@ fn build(store: &SnapshotStore, at: LogId, bytes: &[u8]) -> Arc<Record> {
     let dir = store.begin_build().unwrap();
     fs::write(dir.join("whatever"), bytes).unwrap();
     let configuration = Configuration { index: at.index - 1, membership: membership() };
-    store.keep_built(at, &configuration, SnapshotChecksum::new([1; 32])).unwrap();
+    store.keep_built(at, &configuration, SnapshotChecksum::new([1; 32]), None).unwrap();
     store.newest().unwrap()
 }
 
