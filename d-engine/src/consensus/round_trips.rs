@@ -45,8 +45,7 @@ impl RoundTrips {
             self.counter += 1;
             self.asked.insert(peer.node, (self.counter, now));
             let body = Body::ReadIndex { nonce: self.nonce, counter: self.counter };
-            let (term, incarnation) = (status.term, status.identity.incarnation);
-            sends.push((peer.node, Message { term, incarnation, group: 0, body }));
+            sends.push((peer.node, super::remote_results::message(status, body)));
         }
     }
 

@@ -59,26 +59,8 @@ mod linux {
         let sources = read(format!("{CLOCK_SOURCES}/available_clocksource")).unwrap_or_default();
         let others = sources.split_whitespace().filter(|source| host.clock_source.as_deref() != Some(source));
         host.other_clock_sources = others.map(str::to_owned).collect();
-        host.files_open = files_open();
-        // The process name in this file need not be UTF-8.
-        let status = fs::read("/proc/self/status").unwrap_or_default();
-        let status = String::from_utf8_lossy(&status);
-        (host.memory_used, host.memory_swapped) = (bytes_of(&status, "VmRSS:"), bytes_of(&status, "VmSwap:"));
-    }
-
-    fn files_open() -> Option<u64> {
-        const DESCRIPTORS: &str = "/proc/self/fd";
-        // Since Linux 6.2, the size is the number of entries. Listing them opens one more descriptor.
-        match fs::metadata(DESCRIPTORS).ok()?.len() {
-            0 => Some(fs::read_dir(DESCRIPTORS).ok()?.count().saturating_sub(1) as u64),
-            count => Some(count),
-        }
-    }
-
-    /// Parses a line such as `VmRSS: 1024 kB`.
-    fn bytes_of(status: &str, label: &str) -> Option<u64> {
-        let value = status.lines().find_map(|line| line.strip_prefix(label))?;
-        value.strip_suffix("kB")?.trim().parse::<u64>().ok().map(|kibibytes| kibibytes << 10)
+        host.files_open = crate::host::files_open();
+        [host.memory_used, host.memory_swapped] = super::memory::resident_and_swapped();
     }
 
     fn read(path: impl AsRef<Path>) -> Option<String> {

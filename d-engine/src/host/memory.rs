@@ -53,6 +53,11 @@ pub(crate) fn hard_room() -> Option<u64> {
     resident.into_iter().chain(mapped.map(|limit| limit.saturating_sub(bytes(&status, "VmData:")))).min()
 }
 
+pub(crate) fn resident_and_swapped() -> [Option<u64>; 2] {
+    let status = read("/proc/self/status");
+    ["VmRSS:", "VmSwap:"].map(|name| Some(field(&status, name)? << 10))
+}
+
 #[derive(Debug, Clone, Copy, Default)]
 struct Limits {
     /// The limit on pages in use: the RAM or a cgroup limit.
@@ -133,9 +138,9 @@ fn field(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }
 
-/// Returns an empty string if the file cannot be read.
+/// Returns an empty string if the file cannot be read. A process name in it need not be UTF-8.
 fn read(path: impl AsRef<Path>) -> String {
-    fs::read_to_string(path).unwrap_or_default()
+    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }
 
 #[cfg(test)]

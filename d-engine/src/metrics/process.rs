@@ -5,6 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use d_engine_api::metrics::{Metric, Reporter};
 
+use crate::host::{files_open, memory};
 use crate::util::clock::{BootClock, Clock as _};
 use crate::util::os;
 
@@ -33,8 +34,8 @@ pub(crate) fn report_process() {
     }
     let limit = os::open_files_max();
     reporter.gauge(&MAX_FILES, &[], limit.map_or(f64::INFINITY, |limit| limit as f64));
-    let found = [(&START, started_at()), (&MEMORY, resident_bytes()), (&OPEN_FILES, open_files())];
-    for (metric, value) in found {
+    let [resident, files] = [memory::resident_and_swapped()[0], files_open()].map(|value| Some(value? as f64));
+    for (metric, value) in [(&START, started_at()), (&MEMORY, resident), (&OPEN_FILES, files)] {
         if let Some(value) = value {
             reporter.gauge(metric, &[], value);
         }
@@ -48,19 +49,4 @@ fn started_at() -> Option<f64> {
     let ticks: f64 = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()?;
     let booted = SystemTime::now().duration_since(UNIX_EPOCH).ok()?.checked_sub(BootClock.now())?;
     Some(booted.as_secs_f64() + ticks / TICKS_PER_SECOND)
-}
-
-fn resident_bytes() -> Option<f64> {
-    let status = fs::read_to_string("/proc/self/status").ok()?;
-    let kibibytes: f64 = status.split_once("VmRSS:")?.1.split_whitespace().next()?.parse().ok()?;
-    Some(kibibytes * 1024.0)
-}
-
-fn open_files() -> Option<f64> {
-    const OPEN: &str = "/proc/self/fd";
-    match fs::metadata(OPEN).ok()?.len() {
-        // Before Linux 6.2 it is not said, and one more is open while they are counted.
-        0 => Some(fs::read_dir(OPEN).ok()?.count().saturating_sub(1) as f64),
-        count => Some(count as f64),
-    }
 }

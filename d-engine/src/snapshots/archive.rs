@@ -22,15 +22,14 @@ mod writer;
 use std::fs::File;
 use std::io::{Read, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
 
 use d_engine_api::PartNames;
+use d_engine_core::command::unix_time_ms;
 use d_engine_core::snapshot::ChecksumWriter;
 use d_engine_core::{
     Error, KEY_VALUE_MACHINE, Reader, Result, SnapshotChecksum, SnapshotMetadata, UNNAMED_MACHINE, checksum,
 };
 
-use crate::util::clock::milliseconds;
 use crate::util::fs::{create, io_error};
 pub(crate) use writer::check_place;
 pub use writer::{SaveOptions, save, write_to};
@@ -62,9 +61,8 @@ pub struct ArchiveHead {
 
 impl ArchiveHead {
     pub(crate) fn now(node: u64, digest: SnapshotChecksum, metadata: SnapshotMetadata, names: PartNames) -> Self {
-        let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
         let has_name = !["", KEY_VALUE_MACHINE, UNNAMED_MACHINE].contains(&names.state_machine.as_str());
-        Self { saved_ms: milliseconds(since), node, digest, metadata, names: has_name.then_some(names) }
+        Self { saved_ms: unix_time_ms(), node, digest, metadata, names: has_name.then_some(names) }
     }
 
     fn encode(&self) -> Result<Vec<u8>> {

@@ -2,13 +2,11 @@
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
-use std::time::SystemTime;
 
 use d_engine_api::NodeEvent;
 use d_engine_core::{MemberKind, Membership};
 use d_engine_raft::{NodeId, Status};
 
-use crate::util::clock::milliseconds;
 use crate::util::sync::lock;
 
 /// Events that are kept; older ones go first.
@@ -70,7 +68,7 @@ impl Events {
 
 impl Kept {
     fn push(&mut self, text: String, common_at: Option<u64>) {
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, milliseconds);
+        let now = d_engine_core::command::unix_time_ms();
         self.add(match common_at {
             Some(at) => NodeEvent::common(now, text, at),
             None => NodeEvent::new(now, text),

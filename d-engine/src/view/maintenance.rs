@@ -1,11 +1,9 @@
 //! The latest results of the node's background work: consistency checks, scrubs and the backup.
 
-use std::time::SystemTime;
-
 use d_engine_api::{BackupReport, CheckReport, DigestReport, NodeEvent, ScrubReport};
+use d_engine_core::command::unix_time_ms;
 
 use super::View;
-use crate::util::clock::milliseconds;
 use crate::util::sync::lock;
 
 /// The fields of the same names in [`NodeReport`](d_engine_api::NodeReport).
@@ -22,8 +20,7 @@ impl View {
     pub(crate) fn maintenance(&self) -> Maintenance {
         let mut maintenance = lock(&self.maintenance).clone();
         if let Some(backup) = &mut maintenance.backup {
-            let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, milliseconds);
-            backup.lag_ms = backup.pending_since_ms.map_or(0, |since| now.saturating_sub(since));
+            backup.lag_ms = backup.pending_since_ms.map_or(0, |since| unix_time_ms().saturating_sub(since));
         }
         maintenance
     }
@@ -49,7 +46,7 @@ impl View {
     /// Sets the unrepaired damage that the node reports, between two scrubs.
     pub(crate) fn note_damage(&self, damage: Option<String>) {
         let mut scrub = lock(&self.maintenance).scrub.clone().unwrap_or_default();
-        (scrub.at_ms, scrub.damage) = (d_engine_core::command::unix_time_ms(), damage);
+        (scrub.at_ms, scrub.damage) = (unix_time_ms(), damage);
         self.note_scrub(scrub);
     }
 

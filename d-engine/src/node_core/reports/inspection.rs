@@ -6,9 +6,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use d_engine_api::{ClientError, Inspection, NodeStatus, Reach, Result};
 use d_engine_core::Member;
 use futures_util::future::join_all;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::status::micros;
 use crate::host;
 use crate::node_core::NodeCore;
 use crate::standing::survey::{Others, Survey};
@@ -39,7 +39,6 @@ impl NodeCore {
             }
             found.snapshot_failure = self.snapshots.failure();
         }
-        let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         found.time_micros = micros(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
         found.ticks_micros = micros(self.clock.now());
         Ok(found)
@@ -56,25 +55,22 @@ impl NodeCore {
     /// Asks all other members at once.
     async fn reach_peers(&self) -> Vec<Reach> {
         let status = self.view.status();
-        let mut asked = JoinSet::new();
-        for member in status.membership.members.into_iter().filter(|member| member.node != status.node) {
-            let transport = Arc::clone(&self.transport);
-            asked.spawn(async move {
-                let address = transport.reached_at(member.node).unwrap_or_else(|| member.address.clone());
-                let mut reach = Reach::default();
-                let answer = timeout(REACH_TIMEOUT, transport.reach(member.node, &address)).await;
-                match answer.unwrap_or_else(|_| Err(format!("no response within {REACH_TIMEOUT:?}"))) {
-                    Ok((theirs, time)) => {
-                        reach.failure = stranger(&member, &theirs);
-                        reach.round_trip_micros = u64::try_from(time.as_micros()).ok();
-                    }
-                    Err(why) => reach.failure = Some(why),
+        let ask = |member: Member| async move {
+            let address = self.transport.reached_at(member.node).unwrap_or_else(|| member.address.clone());
+            let mut reach = Reach::default();
+            let answer = timeout(REACH_TIMEOUT, self.transport.reach(member.node, &address)).await;
+            match answer.unwrap_or_else(|_| Err(format!("no response within {REACH_TIMEOUT:?}"))) {
+                Ok((theirs, time)) => {
+                    reach.failure = stranger(&member, &theirs);
+                    reach.round_trip_micros = u64::try_from(time.as_micros()).ok();
                 }
-                (reach.node, reach.address) = (member.node, address);
-                reach
-            });
-        }
-        let mut peers = asked.join_all().await;
+                Err(why) => reach.failure = Some(why),
+            }
+            (reach.node, reach.address) = (member.node, address);
+            reach
+        };
+        let mut peers =
+            join_all(status.membership.members.into_iter().filter(|it| it.node != status.node).map(ask)).await;
         peers.sort_by_key(|reach| reach.node);
         peers
     }
