@@ -194,12 +194,8 @@ impl Cluster {
     /// Returns [`ClientError::Unknown`] if the command may have been applied, `Rejected` if it was rejected, or the last error when the
     /// timeout expires.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Reply, ClientError> {
-        let command = command.into();
-        self.ask(|node| {
-            let command = command.clone();
-            async move { node.propose(command).await }
-        })
-        .await
+        let command: &Bytes = &command.into();
+        self.ask(|node| async move { node.propose(command.clone()).await }).await
     }
 
     /// Performs a linearizable read through any available node, retrying until one responds.
@@ -207,12 +203,8 @@ impl Cluster {
     /// # Errors
     /// Returns `Rejected` if the query was rejected, or the last error when the timeout expires.
     pub async fn read(&self, query: impl Into<Bytes>) -> Result<Reply, ClientError> {
-        let query = query.into();
-        self.ask(|node| {
-            let query = query.clone();
-            async move { node.read(query).await }
-        })
-        .await
+        let query: &Bytes = &query.into();
+        self.ask(|node| async move { node.read(query.clone()).await }).await
     }
 
     /// Asks one node after the other, the leader first, until one serves.

@@ -37,8 +37,7 @@ impl EventLoop {
 
     /// Stops the node because of an error that a repair would not cure.
     pub(crate) fn report_storage_error(&self, error: &Error, why: String) {
-        self.failures.fatal.get_or_init(|| kind_of(error));
-        self.report(Input::StorageFailed { why });
+        self.report_failure(kind_of(error), why);
     }
 
     /// Stops the node for a reason that needs an operator.
@@ -65,12 +64,7 @@ impl EventLoop {
 
     /// Whether the node has stopped because its state is not that of its cluster.
     pub(crate) fn has_wrong_state(&self) -> bool {
-        self.has_diverged() || self.fatal_failure() == FailureKind::SecondCluster
-    }
-
-    /// Whether a check has found that this node's state differs from the majority's.
-    pub(crate) fn has_diverged(&self) -> bool {
-        self.failures.has_diverged.load(Ordering::Acquire)
+        self.failures.has_diverged.load(Ordering::Acquire) || self.fatal_failure() == FailureKind::SecondCluster
     }
 }
 

@@ -103,13 +103,8 @@ impl Shutdown {
 
     async fn end(&self) -> Vec<String> {
         self.node.events.refuse_calls();
-        let drained = async {
-            while self.node.events.calls() > 0 {
-                tokio::time::sleep(Duration::from_millis(2)).await;
-            }
-        };
         // Calls that have not finished by then get their errors when the event loop ends.
-        let _ = tokio::time::timeout(DRAIN_MAX, drained).await;
+        wait_while(DRAIN_MAX, || self.node.events.calls() > 0).await;
         let was_following = self.node.view.leader().is_some_and(|leader| leader != self.node.id());
         self.hand_over().await;
         // After the transfer, so that a slow store does not keep the cluster from accepting writes.
@@ -156,18 +151,20 @@ impl Shutdown {
 
     /// A leader lets another voter take over first, so that the cluster needs no election.
     async fn hand_over(&self) {
-        let acknowledged = async {
-            while is_unacknowledged_leader(&self.node.view.status()) {
-                tokio::time::sleep(Duration::from_millis(2)).await;
-            }
-        };
-        let _ = tokio::time::timeout(FIRST_ACKNOWLEDGEMENT_MAX, acknowledged).await;
+        wait_while(FIRST_ACKNOWLEDGEMENT_MAX, || is_unacknowledged_leader(&self.node.view.status())).await;
         let Some(to) = self.node.successor() else { return };
         match self.node.transfer(to, tokio::time::Instant::now() + self.node.silence_max()).await {
             Ok(_) => tracing::info!(node = self.node.id(), to, "leadership transferred"),
             // The others elect a leader, a little later.
             Err(error) => tracing::info!(node = self.node.id(), to, %error, "leadership transfer failed"),
         }
+    }
+}
+
+async fn wait_while(at_most: Duration, condition: impl Fn() -> bool) {
+    let since = tokio::time::Instant::now();
+    while condition() && since.elapsed() < at_most {
+        tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 

@@ -308,13 +308,10 @@ impl<'a> Repair<'a> {
     async fn choose(&mut self, damage: Damage, parts: &Parts) -> Result<(), StartupError> {
         let intact = self.open_intact(parts).await?;
         let identity = intact.as_ref().map(|intact| intact.identity);
-        if let Some(intact) = &intact {
-            self.others.add(intact.peers());
-            if let Damage::Log { through } = damage
-                && self.purge(intact, through).await?
-            {
-                return Ok(());
-            }
+        if let (Some(intact), Damage::Log { through }) = (&intact, damage)
+            && self.purge(intact, through).await?
+        {
+            return Ok(());
         }
         quarantine::check_limit(self.config, &self.marker)?;
         match intact {
@@ -334,12 +331,12 @@ impl<'a> Repair<'a> {
         self.obtain_consent(identity).await
     }
 
-    /// Opens the log, and refuses a directory that is in use or belongs to another node.
-    async fn open_intact(&self, parts: &Parts) -> Result<Option<Intact>, StartupError> {
+    /// Opens the log, and refuses a directory that is in use or belongs to another node. Notes the members that it lists.
+    async fn open_intact(&mut self, parts: &Parts) -> Result<Option<Intact>, StartupError> {
         if parts.storage.is_none() && !labels::is_engine_garbled(&self.config.node.data_dir) {
             parts.admit(self.config)?;
         }
-        Intact::open(parts, self.config).await
+        Ok(Intact::open(parts, self.config).await?.inspect(|intact| self.others.add(intact.peers())))
     }
 
     /// Waits for a leader that has a quorum without this node, and therefore every committed entry.

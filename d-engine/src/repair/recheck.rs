@@ -59,7 +59,6 @@ impl Repair<'_> {
 
     async fn copy_from_peer(&mut self, parts: &Parts) -> Result<(), StartupError> {
         let Some(intact) = self.open_intact(parts).await? else { return self.choose(Damage::State, parts).await };
-        self.others.add(intact.peers());
         crate::data_dir::quarantine::check_limit(self.config, &self.marker)?;
         match self.fetch_snapshot(&intact, Damage::State).await? {
             true => Ok(()),
@@ -73,7 +72,7 @@ impl Repair<'_> {
     }
 
     /// Scrubs the stores that `damage` concerns.
-    async fn examine(&self, damage: Damage, parts: &Parts) -> Result<Finding, StartupError> {
+    async fn examine(&mut self, damage: Damage, parts: &Parts) -> Result<Finding, StartupError> {
         let Some(Intact { storage, .. }) = self.open_intact(parts).await? else { return Ok(Finding::Unusable) };
         // Opening the log has discarded the damaged entries, which may have been acknowledged.
         if matches!(damage, Damage::Log { through } if through > storage.log.last_index()) {

@@ -60,37 +60,22 @@ pub(crate) fn spawn_blocking<T: Send + 'static>(
 /// end of the application's runtime.
 pub(crate) async fn join_all(threads: Vec<JoinHandle<()>>, within: Duration) -> Vec<String> {
     let until = Instant::now() + within;
-    let mut hanging = Vec::new();
-    for thread in threads {
-        while !thread.is_finished() && Instant::now() < until {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        hanging.extend(join_finished(thread));
+    while !threads.iter().all(JoinHandle::is_finished) && Instant::now() < until {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    hanging
+    join_all_blocking(threads, Duration::ZERO)
 }
 
 /// [`join_all`] for where nothing can be awaited.
 pub(crate) fn join_all_blocking(threads: Vec<JoinHandle<()>>, within: Duration) -> Vec<String> {
     let until = Instant::now() + within;
-    let mut hanging = Vec::new();
-    for thread in threads {
-        while !thread.is_finished() && Instant::now() < until {
-            std::thread::sleep(POLL_INTERVAL / 5);
-        }
-        hanging.extend(join_finished(thread));
+    while !threads.iter().all(JoinHandle::is_finished) && Instant::now() < until {
+        std::thread::sleep(POLL_INTERVAL / 5);
     }
-    hanging
-}
-
-/// Joins a thread that has ended; gives the name of one that has not.
-fn join_finished(thread: JoinHandle<()>) -> Option<String> {
-    if !thread.is_finished() {
-        return Some(thread.thread().name().unwrap_or("unnamed").to_owned());
-    }
+    let (finished, hanging): (Vec<_>, _) = threads.into_iter().partition(JoinHandle::is_finished);
     // A panic was caught and reported inside.
-    let _ = thread.join();
-    None
+    finished.into_iter().for_each(|thread| drop(thread.join()));
+    hanging.iter().map(|thread| thread.thread().name().unwrap_or("unnamed").to_owned()).collect()
 }
 
 #[cfg(test)]

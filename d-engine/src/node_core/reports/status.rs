@@ -36,6 +36,14 @@ impl NodeCore {
         let status = self.view.status();
         // Consensus may not know yet what the apply thread has done.
         let applied = status.applied.max(self.applied());
+        let failures = [
+            status.failure.clone(),
+            // A node whose writes wait, for space or for file descriptors, neither votes nor acknowledges.
+            status.full.as_ref().map(|why| format!("writes are blocked: {why}")).or_else(|| self.space_shortage()),
+            self.doubt(&status),
+            self.standing.trouble(&self.view).map(|(_, why)| why).or_else(|| self.stall()),
+        ];
+        let failures: Vec<_> = failures.into_iter().flatten().collect();
         let syncs = self.work.syncs.percentiles();
         NodeStatus {
             node: status.node,
@@ -50,12 +58,7 @@ impl NodeCore {
             persisted: status.persisted,
             last: status.last.index.max(applied),
             members: status.membership.members.iter().map(|member| self.member_status(member, &status)).collect(),
-            failure: joined([
-                status.failure.clone(),
-                status.full.as_deref().map(shortage).or_else(|| self.space_shortage()),
-                self.doubt(&status),
-                self.standing.trouble(&self.view).map(|(_, why)| why).or_else(|| self.stall()),
-            ]),
+            failure: (!failures.is_empty()).then(|| failures.join("; ")),
             waiting_for: status.waiting_for.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             pid: std::process::id(),
@@ -193,16 +196,6 @@ impl NodeCore {
 /// Whole microseconds.
 pub(crate) fn micros(time: std::time::Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
-}
-
-/// A node whose writes wait, for space or for file descriptors, neither votes nor acknowledges.
-fn shortage(why: &str) -> String {
-    format!("writes are blocked: {why}")
-}
-
-fn joined(reasons: [Option<String>; 4]) -> Option<String> {
-    let reasons: Vec<String> = reasons.into_iter().flatten().collect();
-    (!reasons.is_empty()).then(|| reasons.join("; "))
 }
 
 fn role(role: Role) -> &'static str {

@@ -39,28 +39,25 @@ impl NodeCore {
         let heard_by = deadline.min(Instant::now() + self.silence_max());
         loop {
             let term = self.view.status().term;
-            match self.view.leader() {
+            let attempt = match self.view.leader() {
                 Some(leader) if leader != self.id() && forward == Forward::ToLeader => {
-                    if let Attempt::Done(done) = self.transport.operate(leader, &operation, deadline).await? {
-                        promotion::promote_later(self, &operation, term, done);
-                        return Ok(done);
-                    }
+                    Ok(self.transport.operate(leader, &operation, deadline).await?)
                 }
-                None if forward == Forward::ToLeader && self.view.failure().is_none() => {}
                 None if self.view.failure().is_some() => return Err(self.ended()),
-                _ => match self.operate_here(&mut operation, deadline).await {
-                    Ok(Attempt::Done(done)) => {
-                        promotion::promote_later(self, &operation, term, done);
-                        return Ok(done);
-                    }
-                    Ok(Attempt::NotLeader) if forward == Forward::Never => return Err(self.not_leader()),
-                    Ok(Attempt::NotLeader) => {}
-                    Err(error) if is_passing(&error) && Instant::now() + LOOK < deadline => {}
-                    Err(error) if is_quorum_lost(&error) && Instant::now() < heard_by => {}
-                    // One that was just added acknowledges its first entries within moments.
-                    Err(error) if is_not_caught_up(&error) && Instant::now() < heard_by => {}
-                    Err(error) => return Err(error),
-                },
+                None if forward == Forward::ToLeader => Ok(Attempt::NotLeader),
+                _ => self.operate_here(&mut operation, deadline).await,
+            };
+            match attempt {
+                Ok(Attempt::Done(done)) => {
+                    promotion::promote_later(self, &operation, term, done);
+                    return Ok(done);
+                }
+                Ok(Attempt::NotLeader) if forward == Forward::Never => return Err(self.not_leader()),
+                Ok(Attempt::NotLeader) => {}
+                Err(error) if is_passing(&error) && Instant::now() + LOOK < deadline => {}
+                // A member that was just added acknowledges its first entries within moments.
+                Err(error) if (is_quorum_lost(&error) || is_not_caught_up(&error)) && Instant::now() < heard_by => {}
+                Err(error) => return Err(error),
             }
             self.wait_for_leader(deadline).await?;
         }
@@ -72,15 +69,15 @@ impl NodeCore {
         if status.leader != Some(status.node) && status.failure.is_none() {
             return Ok(Attempt::NotLeader);
         }
-        match operation.clone() {
+        let change = match operation.clone() {
             Operation::AddLearner { node, address, .. } => {
                 let incarnation = self.probe(node, &address, &status, None).await?;
-                self.add(operation, Change::AddLearner { node, incarnation, address }, incarnation, deadline).await
+                Change::AddLearner { node, incarnation, address }
             }
-            Operation::Promote { node } => self.change(Change::Promote { node }, deadline).await,
+            Operation::Promote { node } => Change::Promote { node },
             Operation::Remove { node } => {
                 check_quorum_without(node, &status, |peer| self.is_active(peer))?;
-                self.change(Change::Remove { node }, deadline).await
+                Change::Remove { node }
             }
             Operation::Replace { old, node, address, .. } => {
                 let incarnation = self.probe(node, &address, &status, Some(old)).await?;
@@ -88,30 +85,22 @@ impl NodeCore {
                 if !replace.is_done_in(&status.membership) {
                     check_quorum_without(old, &status, |peer| self.is_active(peer))?;
                 }
-                self.add(operation, replace, incarnation, deadline).await
+                replace
             }
-            Operation::Move { node, address } => self.change(Change::SetAddress { node, address }, deadline).await,
-            Operation::Transfer { to } => self.transfer(to, deadline).await,
-            Operation::Check => checks::request_check(self),
+            Operation::Move { node, address } => Change::SetAddress { node, address },
+            Operation::Transfer { to } => return self.transfer(to, deadline).await,
+            Operation::Check => return checks::request_check(self),
             _ => {
                 let why = "this node does not support the requested operation".to_owned();
-                Err(Reason::Unsupported { why }.into())
+                return Err(Reason::Unsupported { why }.into());
             }
+        };
+        if let Change::AddLearner { incarnation, .. } | Change::Replace { incarnation, .. } = change
+            && let Attempt::NotLeader = promotion::prepare_promotion(self, operation, incarnation, deadline).await?
+        {
+            return Ok(Attempt::NotLeader);
         }
-    }
-
-    /// Makes the `change` for an operation that adds the data directory `incarnation` as a learner.
-    async fn add(
-        &self,
-        operation: &mut Operation,
-        change: Change,
-        incarnation: u128,
-        deadline: Instant,
-    ) -> Result<Attempt<Operated>> {
-        match promotion::prepare_promotion(self, operation, incarnation, deadline).await? {
-            Attempt::Done(()) => self.change(change, deadline).await,
-            Attempt::NotLeader => Ok(Attempt::NotLeader),
-        }
+        self.change(change, deadline).await
     }
 
     /// A voter that has been silent for longer does not count as one that answers.

@@ -25,6 +25,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// After this many election timeouts without a leader, the cause is not an ordinary election.
 const ELECTIONS_MAX: u32 = 3;
 
+#[derive(Default)]
 pub(crate) struct Availability {
     /// See [`NodeCore::has_state`].
     has_state: AtomicBool,
@@ -44,10 +45,8 @@ impl Availability {
         Self {
             has_state: AtomicBool::new(applied > 0),
             is_available: watch::Sender::new(applied > 0 || config.cluster.join.is_none()),
-            cut_off: Mutex::default(),
-            is_stranded: AtomicBool::new(false),
-            has_watches: AtomicBool::new(false),
             access_floor,
+            ..Self::default()
         }
     }
 

@@ -114,11 +114,6 @@ impl NodeCore {
         Ok(Committed { node: Arc::clone(self), hold: self.view.holds.add(from), next: from })
     }
 
-    /// See [`Purger::purge`].
-    pub(crate) async fn purge_damaged(&self, last: u64, error: &Error) -> Result<(), String> {
-        self.purger().purge(last, error).await
-    }
-
     pub(crate) fn purger(&self) -> Purger {
         let (events, view) = (Arc::clone(&self.events), Arc::clone(&self.view));
         Purger { events, view, snapshots: Arc::clone(&self.snapshots) }

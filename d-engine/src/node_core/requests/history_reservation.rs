@@ -40,7 +40,7 @@ impl NodeCore {
         let command = KvRequest::decode_bytes(command.clone()).ok()?.command;
         let copies = match &command {
             KvCommand::PutWith(put) => put.value.is_none(),
-            KvCommand::Txn(txn) => keeps_values(txn),
+            KvCommand::Txn(txn) => has_op(txn, &|op| matches!(op, KvOp::Put(put) if put.value.is_none())),
             _ => false,
         };
         (copies && self.leads() && self.quota().is_some()).then(|| Box::new(command))
@@ -94,10 +94,9 @@ impl NodeCore {
     }
 }
 
-fn keeps_values(txn: &KvTxn) -> bool {
+pub(super) fn has_op(txn: &KvTxn, is_wanted: &dyn Fn(&KvOp) -> bool) -> bool {
     txn.then.iter().chain(&txn.otherwise).any(|op| match op {
-        KvOp::Put(put) => put.value.is_none(),
-        KvOp::Txn(txn) => keeps_values(txn),
-        _ => false,
+        KvOp::Txn(txn) => has_op(txn, is_wanted),
+        op => is_wanted(op),
     })
 }

@@ -270,10 +270,7 @@ impl NodeCore {
     /// Ends the watches on this node, which has stopped serving. That is known before, so that none begins unseen.
     pub(crate) fn end_watches(&self) {
         // Without a machine there are none.
-        let _ = self.with_machine(|machine| {
-            machine.end_watches();
-            Ok(())
-        });
+        let _ = self.call_machine(|machine| machine.end_watches());
     }
 
     pub(crate) fn check_serves(&self) -> Result<()> {

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use d_engine_api::{Quota, Reason, Result};
-use d_engine_core::command::{KvOp, KvPut, KvTxn};
+use d_engine_core::command::{KvOp, KvPut};
 use d_engine_core::{KvCommand, KvRequest};
 
-use super::history_reservation::Copies;
+use super::history_reservation::{Copies, has_op};
 use crate::NodeConfig;
 use crate::host::memory;
 use crate::node_core::NodeCore;
@@ -28,6 +28,7 @@ const LEASE_BYTES: u64 = 320;
 const UNLIMITED: u64 = u64::MAX;
 
 /// What a node knows about the quotas of its cluster.
+#[derive(Default)]
 pub(crate) struct Quotas {
     /// The total size of the commands that this node has been asked to append.
     proposed: AtomicU64,
@@ -41,13 +42,7 @@ pub(crate) struct Quotas {
 impl Quotas {
     pub(crate) fn new(config: &NodeConfig) -> Self {
         let own_max = config.quota_bytes(memory::limit()).unwrap_or(UNLIMITED);
-        Self {
-            proposed: 0.into(),
-            unchecked_until: 0.into(),
-            own_max: own_max.into(),
-            is_memory_short: false.into(),
-            copies: Copies::default(),
-        }
+        Self { own_max: own_max.into(), ..Self::default() }
     }
 }
 
@@ -178,11 +173,4 @@ fn stores_records(request: &KvRequest) -> bool {
     let reads_many =
         |op: &KvOp| matches!(op, KvOp::Range(range) if !range.count_only && range.span.single_key().is_none());
     request.session.is_some() && matches!(&request.command, KvCommand::Txn(txn) if has_op(txn, &reads_many))
-}
-
-fn has_op(txn: &KvTxn, is_wanted: &dyn Fn(&KvOp) -> bool) -> bool {
-    txn.then.iter().chain(&txn.otherwise).any(|op| match op {
-        KvOp::Txn(txn) => has_op(txn, is_wanted),
-        op => is_wanted(op),
-    })
 }

@@ -209,7 +209,7 @@ impl Scrub {
             let last = if purges == 0 { through.min(applied) } else { applied };
             if purges < PURGES_MAX && last > log.purged().index {
                 let node = Arc::clone(&self.node);
-                let purge = async move { (node.purge_damaged(last, &error).await, error) };
+                let purge = async move { (node.purger().purge(last, &error).await, error) };
                 let purged;
                 (purged, error) = self.wait_for(purge)?;
                 purges += 1;
