@@ -69,19 +69,11 @@ impl NodeConfig {
             );
             problems.push(("raft.election_timeout_max_ms".into(), why));
         }
-        let (command, value) = (self.max_command_bytes(), self.limits.max_value_bytes);
-        for (key, bytes) in [
+        let limits = [
             ("raft.max_unapplied_bytes", self.raft.max_unapplied_bytes),
             ("limits.max_inflight_bytes", self.limits.max_inflight_bytes),
-        ] {
-            if bytes < command {
-                let why = format!(
-                    "must be at least the maximum command size ({command} bytes when limits.max_value_bytes is \
-                     {value}), found {bytes}"
-                );
-                problems.push((key.into(), why));
-            }
-        }
+        ];
+        self.check_fit("command", self.max_command_bytes(), limits, &mut problems);
         if self.is_networked() {
             self.check_wire(&mut problems);
         }
@@ -101,18 +93,11 @@ impl NodeConfig {
         }
         // Clients send small requests in batches of about 1 MiB, to which the largest one may be added.
         let longest = command.saturating_add(REQUEST_BATCH_BYTES);
-        for (key, bytes) in [
+        let sizes = [
             ("limits.max_request_bytes", limits.max_request_bytes),
             ("limits.max_partial_bytes", limits.max_partial_bytes),
-        ] {
-            if bytes < longest {
-                let why = format!(
-                    "must be at least the maximum request size ({longest} bytes when limits.max_value_bytes is \
-                     {value}), found {bytes}"
-                );
-                problems.push((key.into(), why));
-            }
-        }
+        ];
+        self.check_fit("request", longest, sizes, problems);
         if limits.max_header_bytes < HEADER_BYTES_MIN {
             let why = format!(
                 "must be at least {HEADER_BYTES_MIN} to accommodate the standard gRPC headers, found {}",
@@ -125,6 +110,14 @@ impl NodeConfig {
             let why =
                 format!("is {message} bytes, which exceeds the network protocol's limit of {ENTRIES_LEN_MAX} bytes");
             problems.push(("raft.max_message_bytes".into(), why));
+        }
+    }
+
+    /// Refuses the limits that the largest command or request would exceed.
+    fn check_fit(&self, what: &str, max: usize, limits: [(&str, usize); 2], problems: &mut Vec<(String, String)>) {
+        let size = format!("{max} bytes when limits.max_value_bytes is {}", self.limits.max_value_bytes);
+        for (key, bytes) in limits.into_iter().filter(|(_, bytes)| *bytes < max) {
+            problems.push((key.into(), format!("must be at least the maximum {what} size ({size}), found {bytes}")));
         }
     }
 
@@ -208,21 +201,19 @@ impl NodeConfig {
             }
         }
         let peers = &self.cluster.peers;
+        let mut refuse = |why: String| problems.push(("cluster.peers".into(), why));
         for (place, (node, address)) in peers.iter().enumerate() {
             if *node == 0 {
-                problems.push(("cluster.peers".into(), "contains node id 0; node ids must be 1 or more".into()));
+                refuse("contains node id 0; node ids must be 1 or more".into());
             }
             if let Err(why) = check_host_port(address) {
-                problems.push(("cluster.peers".into(), format!("node {node}: {why}")));
+                refuse(format!("node {node}: {why}"));
             }
             for (other, same) in &peers[..place] {
                 if other == node {
-                    problems.push(("cluster.peers".into(), format!("lists node {node} twice")));
+                    refuse(format!("lists node {node} twice"));
                 } else if same == address {
-                    problems.push((
-                        "cluster.peers".into(),
-                        format!("nodes {other} and {node} have the same address, {address}"),
-                    ));
+                    refuse(format!("nodes {other} and {node} have the same address, {address}"));
                 }
             }
         }

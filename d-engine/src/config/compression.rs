@@ -40,10 +40,6 @@ impl FromStr for Compression {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        match text.trim().to_ascii_lowercase().as_str() {
-            "none" => Ok(Self::None),
-            "lz4" => Ok(Self::Lz4),
-            _ => Err(format!("must be none or lz4, found \"{text}\"")),
-        }
+        super::value::choose(&[Self::None, Self::Lz4], text)
     }
 }

@@ -115,13 +115,7 @@ impl FromStr for Engine {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let known = Self::known();
-        let found = known.iter().find(|engine| engine.name().eq_ignore_ascii_case(text.trim()));
-        found.copied().ok_or_else(|| {
-            let mut names: Vec<_> = known.iter().map(|engine| engine.name()).collect();
-            let last = names.pop().unwrap_or_default();
-            format!("must be {} or {last}, found \"{text}\"", names.join(", "))
-        })
+        super::value::choose(&Self::known(), text)
     }
 }
 

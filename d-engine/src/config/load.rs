@@ -186,22 +186,19 @@ impl Loader {
         };
         let is_blank = matches!((value, &place), (Value::Text(text), Place::Environment { .. }) if text.trim_matches([' ', '\t', '\r', '\n', ',']).is_empty());
         let before = key.shown(&self.config);
-        match key.set(&mut self.config, value) {
+        let why = match key.set(&mut self.config, value) {
             Ok(()) if is_blank && IDENTIFYING.contains(&key.name) && key.shown(&self.config) != before => {
-                let why =
-                    format!("is empty in the environment, which would erase its value, {before}; unset the variable");
-                self.unread.insert(key.name);
-                self.problems.push(ConfigProblem::new(key.name, why).at(Some(place)));
+                format!("is empty in the environment, which would erase its value, {before}; unset the variable")
             }
             Ok(()) => {
                 self.unread.remove(key.name);
                 self.places.insert(key.name.to_owned(), place);
+                return;
             }
-            Err(why) => {
-                self.unread.insert(key.name);
-                self.problems.push(ConfigProblem::new(key.name, why).at(Some(place)));
-            }
-        }
+            Err(why) => why,
+        };
+        self.unread.insert(key.name);
+        self.problems.push(ConfigProblem::new(key.name, why).at(Some(place)));
     }
 
     fn finish(mut self) -> Result<(NodeConfig, Vec<Explained>), ConfigErrors> {

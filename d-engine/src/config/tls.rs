@@ -22,19 +22,13 @@ pub enum TlsMode {
     Required,
 }
 
-impl TlsMode {
-    fn name(self) -> &'static str {
-        match self {
+impl fmt::Display for TlsMode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
             Self::Off => "off",
             Self::Optional => "optional",
             Self::Required => "required",
-        }
-    }
-}
-
-impl fmt::Display for TlsMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
+        })
     }
 }
 
@@ -42,9 +36,7 @@ impl FromStr for TlsMode {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let named = |mode: &Self| mode.name().eq_ignore_ascii_case(text.trim());
-        let found = [Self::Off, Self::Optional, Self::Required].into_iter().find(named);
-        found.ok_or_else(|| format!("must be off, optional or required, found \"{text}\""))
+        super::value::choose(&[Self::Off, Self::Optional, Self::Required], text)
     }
 }
 

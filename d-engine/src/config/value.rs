@@ -136,20 +136,6 @@ impl SettingValue for bool {
     }
 }
 
-impl SettingValue for String {
-    fn form() -> &'static str {
-        "a string"
-    }
-
-    fn read(value: &Value) -> Result<Self, String> {
-        value.string()
-    }
-
-    fn shown(&self) -> String {
-        self.clone()
-    }
-}
-
 impl SettingValue for PathBuf {
     fn form() -> &'static str {
         "a path"
@@ -170,7 +156,7 @@ impl SettingValue for PathBuf {
     }
 }
 
-macro_rules! choices {
+macro_rules! texts {
     ($($type:ty: $form:literal),+) => {
         $(impl SettingValue for $type {
             fn form() -> &'static str {
@@ -178,7 +164,7 @@ macro_rules! choices {
             }
 
             fn read(value: &Value) -> Result<Self, String> {
-                value.string()?.parse()
+                value.string()?.parse::<Self>().map_err(|why| why.to_string())
             }
 
             fn shown(&self) -> String {
@@ -188,7 +174,8 @@ macro_rules! choices {
     };
 }
 
-choices!(
+texts!(
+    String: "a string",
     Compression: "none or lz4",
     Engine: "file, mem, rocksdb or sled",
     TlsMode: "off, optional or required"
@@ -320,6 +307,14 @@ pub(super) mod peer_map {
             .map(|(node, address)| Ok((super::node_id(&node).map_err(serde::de::Error::custom)?, address)))
             .collect()
     }
+}
+
+/// Finds the choice that is displayed as `text`, ignoring case.
+pub(super) fn choose<T: Copy + ToString>(choices: &[T], text: &str) -> Result<T, String> {
+    let mut names: Vec<_> = choices.iter().map(T::to_string).collect();
+    let found = names.iter().position(|name| name.eq_ignore_ascii_case(text.trim()));
+    let last = names.pop().unwrap_or_default();
+    found.map(|at| choices[at]).ok_or_else(|| format!("must be {} or {last}, found \"{text}\"", names.join(", ")))
 }
 
 #[cfg(test)]

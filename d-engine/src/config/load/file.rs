@@ -72,13 +72,12 @@ impl File<'_> {
     fn report(self, error: &Error, statement: Range<usize>, content: &mut Content) {
         let text = &self.text[statement.clone()];
         let key = self.key_at(statement.start);
+        let invalid = format!("is not valid TOML: {}", error.message());
         let (why, span) = match syntax_hints::find(text) {
             // A hint may quote the value.
-            _ if self.may_hold_secret(statement.start) => {
-                (format!("is not valid TOML: {}", error.message()), statement)
-            }
+            _ if self.may_hold_secret(statement.start) => (invalid, statement),
             Some((why, at)) => (why, statement.start + at.start..statement.start + at.end),
-            None => (format!("is not valid TOML: {}", error.message()), error.span().unwrap_or(statement)),
+            None => (invalid, error.span().unwrap_or(statement)),
         };
         let why = if key.is_some() { why } else { format!("this line {why}") };
         let key = key.unwrap_or_default();
@@ -200,10 +199,7 @@ fn line_at(text: &str, at: usize) -> Range<usize> {
 
 /// `raft` of the line `[raft]`.
 fn section_of(line: &str) -> Option<&str> {
-    let name = line.trim_start().strip_prefix('[')?.split(']').next()?.trim();
-    let is_name = |char: char| char.is_alphanumeric() || "_-.".contains(char);
-    (!name.is_empty() && name.chars().all(is_name) && !name.starts_with(|char: char| char.is_ascii_digit()))
-        .then_some(name)
+    syntax_hints::as_name(line.trim_start().strip_prefix('[')?.split(']').next()?)
 }
 
 /// The lines of the statement that is broken at this byte.

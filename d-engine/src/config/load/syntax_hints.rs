@@ -101,7 +101,10 @@ fn of_bare_value(value: &str) -> Option<String> {
 
 /// The key that a line sets, without quotes around it.
 pub(super) fn name(line: &str) -> Option<&str> {
-    let (name, _) = line.split_once(['=', ':'])?;
+    as_name(line.split_once(['=', ':'])?.0)
+}
+
+pub(super) fn as_name(name: &str) -> Option<&str> {
     let name = name.trim();
     let is_name = |char: char| char.is_alphanumeric() || "_-.".contains(char);
     // A member in a list begins with its number.
