@@ -258,7 +258,8 @@ impl NodeBuilder {
     pub(crate) async fn open_missing(mut self) -> Result<Self, StartupError> {
         guest::pin_paths(&mut self.config);
         self.parts.expected = Expected::of(&self.config, self.parts.is_volatile(&self.config))?;
-        let open = repair::open(self.parts, &self.config, self.router.as_ref(), &self.notice);
+        let node = repair::Unstarted { config: &self.config, router: self.router.as_ref(), notice: &self.notice };
+        let open = repair::open(self.parts, node);
         self.parts = guest::after_cancelled_starts(self.config.node.data_dir.clone(), open).await?;
         Ok(self)
     }
@@ -298,7 +299,8 @@ impl Assembled {
             config.cluster.id = expected.as_ref().map(|expected| format!("{:032x}", expected.cluster));
             let mut attempts = repair::Attempts::default();
             loop {
-                parts = repair::open(parts, &config, router.as_ref(), &notice).await?;
+                let node = repair::Unstarted { config: &config, router: router.as_ref(), notice: &notice };
+                parts = repair::open(parts, node).await?;
                 let engine = parts.backend.map(|backend| Engine::named(backend.name));
                 config.storage.engine = config.storage.engine.or(engine);
                 parts.hold_dir(&config)?;
@@ -332,7 +334,8 @@ impl Assembled {
                 notice.resume(&config).await;
                 attempts.is_last = closed.is_machine_given();
                 let damage = error.to_string();
-                repair::after(error, &closed, &config, router.as_ref(), &notice, &mut attempts)
+                let node = repair::Unstarted { config: &config, router: router.as_ref(), notice: &notice };
+                repair::after(error, &closed, node, &mut attempts)
                     .await
                     .map_err(|error| crate::data_dir::stale::mention(&config.node.data_dir, error))?;
                 if closed.is_machine_given() {

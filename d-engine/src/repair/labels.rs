@@ -6,33 +6,26 @@ use std::path::Path;
 use d_engine_core::Error;
 
 use super::from_peer::Intact;
-use super::{Repair, RepairNotice, quarantine};
+use super::{Repair, Unstarted, quarantine};
+use crate::StartupError;
 use crate::config::Engine;
 use crate::damage::{Damage, Journal, Marker, Method};
 use crate::data_dir::engine_name::{ENGINE, replace_label};
 use crate::data_dir::machine_name;
 use crate::error::StartupStep;
 use crate::open::Parts;
-use crate::transport::in_process::LocalRouter;
-use crate::{NodeConfig, StartupError};
 
 /// Rewrites the label that has caused `error` if its correct content is certain. Returns whether it has done so.
-pub(super) async fn repair(
-    error: &StartupError,
-    parts: &Parts,
-    config: &NodeConfig,
-    router: Option<&LocalRouter>,
-    notice: &RepairNotice,
-) -> Result<bool, StartupError> {
+pub(super) async fn repair(error: &StartupError, parts: &Parts, node: Unstarted<'_>) -> Result<bool, StartupError> {
     let wanted = match error {
         StartupError::OtherMachine { wanted, .. } => Some(wanted),
         _ if error.step() == Some(StartupStep::OpeningDirectory) => None,
         _ => return Ok(false),
     };
-    let dir = &config.node.data_dir;
+    let dir = &node.config.node.data_dir;
     let repair_of = |name: &str| {
         let why = format!("damaged data: {} does not hold the expected name", dir.join(name).display());
-        Repair::new(config, router, notice, Marker::found(dir, Damage::State, &why))
+        Repair::new(node, Marker::found(dir, Damage::State, &why))
     };
     if let Some(engine) = intended_engine(dir, parts) {
         return rewrite(&repair_of(ENGINE)?, move |dir| replace_label(dir, engine)).await;
@@ -42,7 +35,7 @@ pub(super) async fn repair(
     }
     // Every member runs the same state machine, so another member of the directory's cluster knows the name.
     let mut repair = repair_of(machine_name::MACHINE)?;
-    let Ok(Some(intact)) = Intact::open(parts, config).await else { return Ok(false) };
+    let Ok(Some(intact)) = Intact::open(parts, node.config).await else { return Ok(false) };
     repair.others.add(intact.peers());
     let found = repair.survey().await.unwrap_or_default();
     let members = found.responses.iter().filter(|other| other.status().cluster == intact.identity.cluster);

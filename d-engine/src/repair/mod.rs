@@ -70,13 +70,17 @@ impl Others {
 /// For how many maximum election timeouts a start waits for the other members.
 const WAIT_TIMEOUTS: u32 = 5;
 
+/// The node to repair, and how it reaches the others before its start.
+#[derive(Clone, Copy)]
+pub(crate) struct Unstarted<'a> {
+    pub(crate) config: &'a NodeConfig,
+    pub(crate) router: Option<&'a LocalRouter>,
+    pub(crate) notice: &'a RepairNotice,
+}
+
 /// Opens the stores that `parts` lacks, and repairs the directory first if that is due.
-pub(crate) async fn open(
-    mut parts: Parts,
-    config: &NodeConfig,
-    router: Option<&LocalRouter>,
-    notice: &RepairNotice,
-) -> Result<Parts, StartupError> {
+pub(crate) async fn open(mut parts: Parts, node: Unstarted<'_>) -> Result<Parts, StartupError> {
+    let config = node.config;
     if !parts.is_complete() {
         // Opening commits a new directory to its backend, so an unsuitable backend is refused first.
         parts.check_voter(config)?;
@@ -91,7 +95,7 @@ pub(crate) async fn open(
         {
             restore_marker::check(&config.node.data_dir)?;
             parts = parts.closed();
-            Repair::new(config, router, notice, marker)?.run(&parts, false).await?;
+            Repair::new(node, marker)?.run(&parts, false).await?;
         }
         if parts.is_complete() {
             return Ok(parts);
@@ -103,7 +107,7 @@ pub(crate) async fn open(
             parts.check_voter(&own).map(|()| parts)
         });
         match opened.await {
-            Err(error) => after(error, &closed, config, router, notice, &mut attempts).await?,
+            Err(error) => after(error, &closed, node, &mut attempts).await?,
             opened => return opened,
         }
         parts = closed;
@@ -114,11 +118,10 @@ pub(crate) async fn open(
 pub(crate) async fn after(
     error: StartupError,
     closed: &Parts,
-    config: &NodeConfig,
-    router: Option<&LocalRouter>,
-    notice: &RepairNotice,
+    node: Unstarted<'_>,
     attempts: &mut Attempts,
 ) -> Result<(), StartupError> {
+    let config = node.config;
     // Files of two directories do not fit together, but neither is damaged.
     closed.check_dir()?;
     if closed.is_volatile(config) {
@@ -132,7 +135,7 @@ pub(crate) async fn after(
     if !config.repair.automatic || attempts.are_exhausted() || matches!(error, StartupError::RepairPending { .. }) {
         return Err(error);
     }
-    if labels::repair(&error, closed, config, router, notice).await? {
+    if labels::repair(&error, closed, node).await? {
         attempts.count_repair();
         return Ok(());
     }
@@ -159,7 +162,7 @@ pub(crate) async fn after(
     }
     closed.check_dir()?;
     attempts.count_repair();
-    match Repair::new(config, router, notice, marker)?.run(closed, true).await {
+    match Repair::new(node, marker)?.run(closed, true).await {
         Err(StartupError::Damaged { .. }) => Err(error),
         repaired => repaired,
     }
@@ -212,7 +215,8 @@ pub async fn open_repaired<S: Send + 'static>(
             opened => return opened.map_err(|error| or_wait(error, earlier.as_ref())),
         },
     };
-    let mut repair = Repair::new(config, None, &RepairNotice::default(), marker)?;
+    let notice = &RepairNotice::default();
+    let mut repair = Repair::new(Unstarted { config, router: None, notice }, marker)?;
     if let Some(error) = error {
         quarantine::check_limit(config, &repair.marker)?;
         match repair.obtain_consent(None).await {
@@ -243,31 +247,18 @@ struct Repair<'a> {
     marker: Marker,
     others: Others,
     has_listened: bool,
-    notice: RepairNotice,
+    notice: &'a RepairNotice,
     /// Keeps other processes from repairing the directory. The locks of the stores move with their files.
     _lock: Option<crate::util::fs::FileLock>,
 }
 
 impl<'a> Repair<'a> {
-    fn new(
-        config: &'a NodeConfig,
-        router: Option<&LocalRouter>,
-        notice: &RepairNotice,
-        marker: Marker,
-    ) -> Result<Self, StartupError> {
+    fn new(Unstarted { config, router, notice }: Unstarted<'a>, marker: Marker) -> Result<Self, StartupError> {
         let dir = &config.node.data_dir;
         let lock = crate::util::fs::lock(dir, dir).map_err(StartupStep::RepairingDirectory.failed())?;
         let mut others = Others::new(config, router.cloned())?;
         others.add(marker.peers.clone());
-        Ok(Self {
-            config,
-            dir: OpenDirectory::at(dir),
-            marker,
-            others,
-            has_listened: false,
-            notice: notice.clone(),
-            _lock: lock,
-        })
+        Ok(Self { config, dir: OpenDirectory::at(dir), marker, others, has_listened: false, notice, _lock: lock })
     }
 
     /// Performs the steps that precede the opening of the stores. `parts` holds only what the program has passed to the builder.
@@ -397,7 +388,7 @@ impl<'a> Repair<'a> {
     async fn survey(&mut self) -> Result<Survey, StartupError> {
         let mut found = self.others.members(Vec::new()).await;
         if found.responses.is_empty() && !std::mem::replace(&mut self.has_listened, true) {
-            let callers = self.others.listen(&self.notice, None).await?;
+            let callers = self.others.listen(self.notice, None).await?;
             // Also if no unknown member has connected: the known ones may have started in the meantime.
             found = self.others.members(callers).await;
         }
