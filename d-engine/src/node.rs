@@ -436,11 +436,8 @@ impl Node {
                 }
             }
         };
-        match tokio::time::timeout(deadline, ready).await {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(why)) => Err(StartupError::NotReady { why }),
-            Err(_) => Err(StartupError::NotReady { why: self.core().situation() }),
-        }
+        let ready = tokio::time::timeout(deadline, ready).await.unwrap_or_else(|_| Err(self.core().situation()));
+        ready.map_err(|why| StartupError::NotReady { why })
     }
 
     /// Waits until the node fails, and returns the cause as [`StartupError::Failed`].
@@ -476,17 +473,14 @@ impl Node {
     /// Returns the data directory that the node has opened.
     #[doc(hidden)]
     pub fn data_directory(&self) -> d_engine_core::directory::OpenDirectory {
-        let opened = self.core().events.journal().directory().cloned();
+        let opened = self.core().events.journal().dir.clone();
         opened.unwrap_or_else(|| d_engine_core::directory::OpenDirectory::at(&self.config().node.data_dir))
     }
 
     /// Ends the node as kill -9 would. Calls under way end as with [`shutdown`](Node::shutdown).
     #[cfg(feature = "testing")]
     pub(crate) async fn kill(&self) -> Result<(), StartupError> {
-        match self.shutdown.kill().await {
-            hanging if hanging.is_empty() => Ok(()),
-            hanging => Err(StartupError::StillRunning { threads: hanging.join(", ") }),
-        }
+        check_stopped(&self.shutdown.kill().await)
     }
 
     /// Shuts the node down gracefully.
@@ -506,15 +500,16 @@ impl Node {
     /// Once started, the shutdown continues in the background even if the future is dropped.
     pub async fn shutdown(&self) -> Result<(), StartupError> {
         self.shutdown.used();
-        let hanging = self.shutdown.shut_down().await;
-        if !hanging.is_empty() {
-            return Err(StartupError::StillRunning { threads: hanging.join(", ") });
-        }
+        check_stopped(&self.shutdown.shut_down().await)?;
         match self.core().view.failure() {
             None => Ok(()),
             Some(why) => Err(StartupError::Failed { why }),
         }
     }
+}
+
+fn check_stopped(hanging: &[String]) -> Result<(), StartupError> {
+    if hanging.is_empty() { Ok(()) } else { Err(StartupError::StillRunning { threads: hanging.join(", ") }) }
 }
 
 /// Provides the key-value methods on a node. With a custom state machine, they fail with `Rejected`.

@@ -52,7 +52,7 @@ pub use builder::ClusterBuilder;
 pub use error::TestError;
 pub use fault::{Fault, FaultKind, schedule};
 
-use builder::{Options, address};
+use builder::address;
 use network::Links;
 
 /// Between two looks whether something has come about.
@@ -95,7 +95,7 @@ pub struct Cluster {
     router: LocalRouter,
     links: Arc<Links>,
     ports: ports::Ports,
-    options: Options,
+    options: ClusterBuilder,
     directory: tempfile::TempDir,
 }
 
@@ -336,7 +336,7 @@ impl Cluster {
         };
         let started = Instant::now();
         let node = loop {
-            match self.options.start(id, self.directory(id), joins, &self.router, disk_delay.clone()).await {
+            match self.options.start_node(id, self.directory(id), joins, &self.router, disk_delay.clone()).await {
                 Ok(node) => break node,
                 // A task of its life before may hold a file for a moment longer.
                 Err(StartupError::Locked { .. }) if started.elapsed() < self.options.timeout => sleep(LOOK).await,

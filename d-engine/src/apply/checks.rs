@@ -201,7 +201,7 @@ impl Replica {
 
     /// Publishes this replica's measurement.
     fn finish(&self, mut report: DigestReport, digest: Result<StateDigest>) {
-        let index = report.index;
+        let (index, unreadable) = (report.index, &self.view.unreadable_state);
         report.is_running = false;
         match &digest {
             Ok(digest) => (report.scheme, report.sha256) = (digest.scheme, Some(digest.sha256)),
@@ -210,8 +210,8 @@ impl Replica {
         }
         // Before the report, which lets the check finish.
         match &digest {
-            Ok(_) => self.view.note_unreadable_state(None),
-            Err(error) if is_damage(error) => self.view.note_unreadable_state(Some((index, error.to_string()))),
+            Ok(_) => _ = unreadable.send_replace(None),
+            Err(error) if is_damage(error) => _ = unreadable.send_replace(Some((index, error.to_string()))),
             Err(_) => {}
         }
         self.view.note_digest(report);
@@ -238,14 +238,11 @@ impl Replica {
             tracing::warn!(node = self.node, %error, "cannot record that a check has confirmed this replica's state");
         }
         if majority.is_some_and(|majority| own.scheme == majority.scheme && own != majority) {
-            self.stop(Damage::Diverged, format!("its state at entry {index} differs from the majority of the voters"));
-        }
-    }
-
-    fn stop(&self, damage: Damage, why: String) {
-        tracing::error!(node = self.node, %why, "this node has failed and is no longer participating in the cluster");
-        if let Some(events) = self.events.upgrade() {
-            events.report_damage(damage, why);
+            let why = format!("its state at entry {index} differs from the majority of the voters");
+            tracing::error!(node = self.node, %why, "this node has failed and is no longer participating in the cluster");
+            if let Some(events) = self.events.upgrade() {
+                events.report_damage(Damage::Diverged, why);
+            }
         }
     }
 }

@@ -21,7 +21,7 @@ const LISTED_MAX: usize = 100;
 /// The repairs of a data directory. The default one has no directory, and stores nothing.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
-    dir: Option<OpenDirectory>,
+    pub(crate) dir: Option<OpenDirectory>,
     repairs: Mutex<Vec<Repair>>,
     /// Held while the marker changes.
     marking: Mutex<Marking>,
@@ -92,10 +92,6 @@ impl Journal {
             origin: OriginFile::open(dir),
             ..Self::default()
         }
-    }
-
-    pub(crate) fn directory(&self) -> Option<&OpenDirectory> {
-        self.dir.as_ref()
     }
 
     /// Returns the latest repairs, oldest first.

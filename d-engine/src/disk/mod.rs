@@ -209,7 +209,7 @@ impl Disk {
             DiskJob::Write(write) => write.purge,
             DiskJob::Begun { .. } | DiskJob::ClearDoubt => None,
         };
-        let Some(up_to) = queue.find(purge) else { return };
+        let Some(up_to) = queue.look(|jobs| jobs.iter().rev().find_map(purge)) else { return };
         let is_kept = self.snapshots.newest().is_some_and(|newest| newest.at().index >= up_to.index);
         let in_log = || self.runtime.block_on(self.log.entry(up_to.index));
         if is_kept

@@ -81,10 +81,8 @@ impl Parts {
             apps: self.apps.clone(),
             dir: self.dir.clone(),
             expected: self.expected.clone(),
-            store_dirs: Vec::new(),
-            built_in: None,
-            opened_by: None,
             is_storage_given: self.is_storage_given,
+            ..Self::default()
         }
     }
 

@@ -305,7 +305,7 @@ impl Survivor {
         let member = Member::new(node, random.incarnation, address, MemberKind::Voter);
         let membership = Membership::new(cluster, vec![member], self.membership.settings);
         let replacement = Replacement::begin(&self.dir, cluster)?;
-        let made = replacement.made().to_path_buf();
+        let made = replacement.made.clone();
         let filled = self.fill(&made, &membership).and_then(|at| {
             replacement.check()?;
             restore_marker::clear(&made, RESTORING)?;

@@ -34,7 +34,7 @@ const OLD: &str = ".replaced-";
 /// A new directory that is to replace a data directory.
 pub(super) struct Replacement {
     dir: PathBuf,
-    made: PathBuf,
+    pub(super) made: PathBuf,
     id: String,
     /// Keeps other recoveries out once the old stores are closed.
     _lock: Option<FileLock>,
@@ -59,10 +59,6 @@ impl Replacement {
             sync_dir(parent(dir)).map_err(failed())?;
         }
         Ok(Self { dir: dir.to_path_buf(), made, id, _lock: lock })
-    }
-
-    pub(super) fn made(&self) -> &Path {
-        &self.made
     }
 
     /// Refuses new data whose place is taken by a mount that holds none of the node's stores.

@@ -15,8 +15,8 @@ use crate::{Node, NodeBuilder, NodeConfig, StartupError};
 type Configure = Arc<dyn Fn(NodeConfig) -> NodeConfig + Send + Sync>;
 type OpenStores = Arc<dyn Fn(NodeBuilder, &Path) -> Result<NodeBuilder, Error> + Send + Sync>;
 
-/// How to start a node, once or again.
-pub(super) struct Options {
+/// Builds a [`Cluster`].
+pub struct ClusterBuilder {
     pub(super) seed: u64,
     pub(super) timeout: Duration,
     founders: u64,
@@ -30,8 +30,9 @@ pub(super) fn address(id: NodeId) -> String {
     format!("in-process:{id}")
 }
 
-impl Options {
-    pub(super) async fn start(
+impl ClusterBuilder {
+    /// Starts a node, once or again.
+    pub(super) async fn start_node(
         &self,
         id: NodeId,
         directory: PathBuf,
@@ -62,37 +63,29 @@ impl Options {
         builder.disk_delay = disk_delay;
         (self.add_app)(builder).in_process(router).start().await
     }
-}
 
-/// Builds a [`Cluster`].
-pub struct ClusterBuilder {
-    options: Options,
-}
-
-impl ClusterBuilder {
     pub(super) fn new(size: u64) -> Self {
-        let options = Options {
+        Self {
             seed: 1,
             timeout: Duration::from_secs(60),
             founders: size.max(1),
             configure: Arc::new(|config| config),
             stores: None,
             add_app: |node| node,
-        };
-        Self { options }
+        }
     }
 
     /// Sets the seed for [`Cluster::faults`] and [`Cluster::degrade_network`]. The default is 1.
     #[must_use]
     pub fn seed(mut self, seed: u64) -> Self {
-        self.options.seed = seed;
+        self.seed = seed;
         self
     }
 
     /// Sets the timeout for all methods that wait or retry. The default is 60 seconds.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.options.timeout = timeout;
+        self.timeout = timeout;
         self
     }
 
@@ -108,14 +101,14 @@ impl ClusterBuilder {
     /// By default, the election timeout is 500 to 1000 ms and the heartbeat interval is 50 ms.
     #[must_use]
     pub fn configure(mut self, configure: impl Fn(NodeConfig) -> NodeConfig + Send + Sync + 'static) -> Self {
-        self.options.configure = Arc::new(configure);
+        self.configure = Arc::new(configure);
         self
     }
 
     /// Runs the [application](crate::app) `A` on every node.
     #[must_use]
     pub fn app<A: crate::app::App>(mut self) -> Self {
-        self.options.add_app = NodeBuilder::app::<A>;
+        self.add_app = NodeBuilder::app::<A>;
         self
     }
 
@@ -143,7 +136,7 @@ impl ClusterBuilder {
         mut self,
         open: impl Fn(NodeBuilder, &Path) -> Result<NodeBuilder, Error> + Send + Sync + 'static,
     ) -> Self {
-        self.options.stores = Some(Arc::new(open));
+        self.stores = Some(Arc::new(open));
         self
     }
 
@@ -152,16 +145,15 @@ impl ClusterBuilder {
     /// # Errors
     /// Fails if a node cannot start or the cluster does not become ready in time.
     pub async fn start(self) -> Result<Cluster, TestError> {
-        let options = self.options;
         let directory = tempfile::Builder::new().prefix("d-engine-testing-").tempdir();
         let directory = directory.map_err(|source| TestError::Directory { path: std::env::temp_dir(), source })?;
-        let seats = (1..=options.founders).map(|id| (id, Seat::default())).collect();
+        let seats = (1..=self.founders).map(|id| (id, Seat::default())).collect();
         let cluster = Cluster {
             seats: Mutex::new(seats),
             router: LocalRouter::new(),
             links: Arc::default(),
             ports: Arc::default(),
-            options,
+            options: self,
             directory,
         };
         for id in cluster.ids() {

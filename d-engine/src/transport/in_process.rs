@@ -1,7 +1,7 @@
 //! Connects the nodes of one process without a network, for tests and debugging.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+use std::sync::{Arc, RwLock, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -89,56 +89,48 @@ impl LocalRouter {
 
     /// Drops all messages to and from `node` until [`heal`](LocalRouter::heal) is called.
     pub fn isolate(&self, node: NodeId) {
-        self.write().isolated.insert(node);
+        write_lock(&self.net).isolated.insert(node);
     }
 
     /// Reconnects a node after [`isolate`](LocalRouter::isolate).
     pub fn heal(&self, node: NodeId) {
-        self.write().isolated.remove(&node);
+        write_lock(&self.net).isolated.remove(&node);
     }
 
     /// Loses every message of these pairs of sender and receiver from now on.
     #[cfg(feature = "testing")]
     pub(crate) fn cut(&self, pairs: impl IntoIterator<Item = (NodeId, NodeId)>) {
-        self.write().cut.extend(pairs);
+        write_lock(&self.net).cut.extend(pairs);
     }
 
     /// Ends every [`cut`](LocalRouter::cut).
     #[cfg(feature = "testing")]
     pub(crate) fn mend(&self) {
-        self.write().cut.clear();
+        write_lock(&self.net).cut.clear();
     }
 
     /// Loses and delays messages from now on; `None`: no more.
     #[cfg(feature = "testing")]
     pub(crate) fn set_weather(&self, weather: Option<Arc<dyn Weather>>) {
-        self.write().weather = weather;
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, Net> {
-        read_lock(&self.net)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, Net> {
-        write_lock(&self.net)
+        write_lock(&self.net).weather = weather;
     }
 
     /// The event loop of `to`, if a message from `from` gets there.
     fn connected(&self, from: NodeId, to: NodeId) -> Option<Arc<EventLoop>> {
-        let net = self.read();
+        let net = read_lock(&self.net);
         if net.lets_through(from, to) { net.nodes.get(&to)?.events.upgrade() } else { None }
     }
 
     /// The node `to`, if `from` can ask it and hear its answer, and it takes calls.
     fn reach(&self, from: NodeId, to: NodeId) -> Option<Arc<dyn NodeService>> {
-        let net = self.read();
+        let net = read_lock(&self.net);
         let node = net.nodes.get(&to).filter(|_| net.lets_through(from, to) && net.lets_through(to, from))?;
         node.events.upgrade().filter(|events| events.takes_calls()).map(|_| Arc::clone(&node.service))
     }
 
     /// The other nodes that `from` can ask.
     pub(crate) fn reach_all(&self, from: NodeId) -> Vec<Arc<dyn NodeService>> {
-        let others: Vec<NodeId> = self.read().nodes.keys().copied().filter(|node| *node != from).collect();
+        let others: Vec<NodeId> = read_lock(&self.net).nodes.keys().copied().filter(|node| *node != from).collect();
         others.into_iter().filter_map(|node| self.reach(from, node)).collect()
     }
 
@@ -180,7 +172,7 @@ pub(crate) struct InProcess {
 impl Transport for InProcess {
     fn begin(&self, events: &Arc<EventLoop>, service: Arc<dyn NodeService>) {
         let node = LocalNode { events: Arc::downgrade(events), service, names: self.names.clone() };
-        self.router.write().join(self.node, node);
+        write_lock(&self.router.net).join(self.node, node);
     }
 
     fn is_in_process(&self) -> bool {
@@ -194,7 +186,7 @@ impl Transport for InProcess {
         #[cfg(feature = "testing")]
         {
             // Not within the condition, which would keep the lock while the message is carried.
-            let weather = self.router.read().weather.clone();
+            let weather = read_lock(&self.router.net).weather.clone();
             if let Some(weather) = weather {
                 return messages.drain(..).for_each(|(to, message)| weather.carry(&self.router, from, to, message));
             }
@@ -232,11 +224,7 @@ impl Transport for InProcess {
     /// Nodes of one process are found by their id.
     async fn ask_report(&self, node: NodeId, _address: &str) -> Result<NodeReport, String> {
         let reached = self.router.reach(self.node, node);
-        reached.map(|node| node.report()).ok_or_else(|| {
-            "the node is not reachable through \
-            the in-process transport"
-                .into()
-        })
+        reached.map(|node| node.report()).ok_or("the node is not reachable through the in-process transport".into())
     }
 
     async fn watch(&self, members: Vec<Member>, watch: &KvWatch, _timeout: Duration) -> Vec<Result<WatchStream>> {
@@ -295,7 +283,7 @@ impl SnapshotSink for Chunks {
     async fn write(&mut self, offset: u64, chunk: Bytes) -> Result<(), String> {
         #[cfg(feature = "testing")]
         {
-            let weather = self.router.read().weather.clone();
+            let weather = read_lock(&self.router.net).weather.clone();
             if let Some(weather) = weather {
                 weather.carry_chunk(self.from, self.to, chunk.len()).await;
             }

@@ -40,7 +40,11 @@ pub(crate) trait Transport: Send + Sync {
     fn begin(&self, _events: &Arc<EventLoop>, _service: Arc<dyn NodeService>) {}
 
     /// Sends messages, or loses them; never waits.
-    fn send(&self, messages: &mut Vec<(NodeId, Message)>);
+    fn send(&self, messages: &mut Vec<(NodeId, Message)>) {
+        for (to, _) in messages.drain(..) {
+            tracing::debug!(to, "dropping a message because networking is disabled on this node");
+        }
+    }
 
     /// Says who the members are and where; an empty list changes nothing.
     fn set_members(&self, _members: &[(NodeId, String)]) {}
@@ -147,14 +151,7 @@ const NO_NETWORK: &str = "networking is disabled on this node";
 /// The transport of a node that is alone.
 pub(crate) struct Alone;
 
-#[async_trait]
-impl Transport for Alone {
-    fn send(&self, messages: &mut Vec<(NodeId, Message)>) {
-        for (to, _) in messages.drain(..) {
-            tracing::debug!(to, "dropping a message because networking is disabled on this node");
-        }
-    }
-}
+impl Transport for Alone {}
 
 /// What a call that was passed on came to.
 fn attempt<T>(answer: Result<T>) -> Result<Attempt<T>> {

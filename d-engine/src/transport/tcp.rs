@@ -28,7 +28,7 @@ use crate::NodeConfig;
 use crate::event_loop::EventLoop;
 use crate::util::sync::lock;
 use crate::util::trace;
-use crate::view::View;
+use crate::view::{View, is_named};
 
 pub(crate) struct Tcp {
     node: NodeId,
@@ -65,11 +65,7 @@ impl Tcp {
         peers.set_leadership(move || own_view.leader() == Some(node));
         let own_view = Arc::clone(view);
         peers.set_membership_index(move || {
-            let d_engine_raft::Status { membership, membership_index, identity, .. } = own_view.status();
-            membership
-                .member(node)
-                .filter(|own| own.incarnation == identity.incarnation)
-                .map_or(0, |_| membership_index)
+            Some(own_view.status()).filter(is_named).map_or(0, |status| status.membership_index)
         });
         Self {
             node,
@@ -154,10 +150,10 @@ impl Transport for Tcp {
         if members.is_empty() {
             return;
         }
-        let d_engine_raft::Status { membership, identity, .. } = self.view.status();
+        let status = self.view.status();
         // A node that replays the log passes memberships from before it joined. The leader may have another directory and address
         // by now, and must be answered where it says that it is.
-        let is_named = membership.member(self.node).is_some_and(|own| own.incarnation == identity.incarnation);
+        let (membership, is_named) = (&status.membership, is_named(&status));
         let others = members.iter().filter(|(node, _)| *node != self.node);
         // Members may have swapped addresses. Only a node that has moved tries them all, or every outage would cause refused calls.
         let has_moved =
@@ -207,12 +203,8 @@ impl Transport for Tcp {
     }
 
     async fn propose(&self, leader: NodeId, command: Bytes, deadline: Instant) -> Result<Attempt<Reply>> {
-        match self.leader(leader) {
-            Some(connection) => {
-                attempt(unless_deposed(&self.view, leader, connection.propose(command, true, deadline)).await)
-            }
-            None => Ok(Attempt::NotLeader),
-        }
+        let Some(connection) = self.leader(leader) else { return Ok(Attempt::NotLeader) };
+        attempt(unless_deposed(&self.view, leader, connection.propose(command, true, deadline)).await)
     }
 
     async fn read(&self, leader: NodeId, query: Bytes, deadline: Instant) -> Option<Reply> {
@@ -220,12 +212,8 @@ impl Transport for Tcp {
     }
 
     async fn operate(&self, leader: NodeId, operation: &Operation, deadline: Instant) -> Result<Attempt<Operated>> {
-        match self.leader(leader) {
-            Some(connection) => {
-                attempt(unless_deposed(&self.view, leader, connection.operate(operation.clone(), true, deadline)).await)
-            }
-            None => Ok(Attempt::NotLeader),
-        }
+        let Some(connection) = self.leader(leader) else { return Ok(Attempt::NotLeader) };
+        attempt(unless_deposed(&self.view, leader, connection.operate(operation.clone(), true, deadline)).await)
     }
 
     async fn ask_status(&self, node: NodeId, address: &str) -> Result<NodeStatus, String> {

@@ -104,11 +104,6 @@ impl<T> Queue<T> {
         waiting
     }
 
-    /// What `find` makes of the newest item for which it makes something.
-    pub(crate) fn find<R>(&self, find: impl FnMut(&T) -> Option<R>) -> Option<R> {
-        self.lock().items.iter().rev().find_map(find)
-    }
-
     /// Drops the items that are not to be kept. Returns how many are left.
     pub(crate) fn retain(&self, keep: impl FnMut(&T) -> bool) -> usize {
         let mut state = self.lock();

@@ -29,18 +29,8 @@ impl View {
         lock(&self.maintenance).digest = Some(digest);
     }
 
-    /// Records whether the latest check that finished could read the state: if not, its index and the error.
-    pub(crate) fn note_unreadable_state(&self, failure: Option<(u64, String)>) {
-        self.unreadable_state.send_replace(failure);
-    }
-
     pub(crate) fn unreadable_state(&self) -> Option<(u64, String)> {
         self.unreadable_state.borrow().clone()
-    }
-
-    pub(crate) async fn until_state_is_unreadable(&self) {
-        // The sender lives as long as `self`.
-        let _ = self.unreadable_state.subscribe().wait_for(Option::is_some).await;
     }
 
     /// Sets the unrepaired damage that the node reports, between two scrubs.

@@ -47,7 +47,8 @@ pub(crate) struct View {
     stall: Mutex<Option<Stall>>,
     catch_up: Mutex<CatchUp>,
     maintenance: Mutex<Maintenance>,
-    unreadable_state: watch::Sender<Option<(u64, String)>>,
+    /// The index and the error of the latest check that finished, if it could not read the state.
+    pub(crate) unreadable_state: watch::Sender<Option<(u64, String)>>,
     leadership: watch::Sender<Leadership>,
     has_failed: watch::Sender<bool>,
     has_seen_cluster: AtomicBool,
@@ -250,6 +251,11 @@ impl View {
     fn lock(&self) -> MutexGuard<'_, Status> {
         lock(&self.status)
     }
+}
+
+/// Whether the newest membership lists this node with its present data directory.
+pub(crate) fn is_named(status: &Status) -> bool {
+    status.membership.member(status.node).is_some_and(|own| own.incarnation == status.identity.incarnation)
 }
 
 fn leadership(status: &Status) -> Leadership {

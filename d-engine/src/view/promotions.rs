@@ -4,7 +4,6 @@
 //! Each replica copies it to the file `PROMOTIONS`, because the log may be purged. A snapshot does not carry it, so the leader appends
 //! it again after each snapshot.
 
-use std::fmt::Write as _;
 use std::fs;
 use std::io::ErrorKind;
 use std::sync::{Mutex, OnceLock};
@@ -122,8 +121,7 @@ impl Learner {
 fn format(records: &[Record]) -> String {
     let mut text = format!("{FILE_VERSION}\n");
     for Record { learner: Learner { node, incarnation }, index } in records {
-        // Writing to a string cannot fail.
-        let _ = writeln!(text, "{node} {incarnation:032x} {index}");
+        text += &format!("{node} {incarnation:032x} {index}\n");
     }
     text
 }

@@ -6,6 +6,7 @@ use d_engine_api::admission::AccessState;
 
 use crate::apply::access_floor::Floor;
 use crate::node_core::NodeCore;
+use crate::view::is_named;
 
 impl NodeCore {
     pub(crate) fn access_state(&self) -> AccessState {
@@ -15,11 +16,10 @@ impl NodeCore {
             return AccessState::Current;
         }
         let (status, applied, node) = (self.view.status(), self.applied(), self.id());
-        let own = status.membership.member(node).filter(|own| own.incarnation == status.identity.incarnation);
         let is_reached = match awaited {
             Floor::At { cluster, entry } => cluster == status.identity.cluster && applied >= entry.index,
             // A founder has no predecessor. Any other member was added after all that its predecessor had applied.
-            Floor::Empty => own.is_some() && (status.membership_index <= 1 || applied >= status.membership_index),
+            Floor::Empty => is_named(&status) && (status.membership_index <= 1 || applied >= status.membership_index),
             Floor::None | Floor::Lost => false,
         };
         // A linearizable read also ends the wait for an entry that the cluster has lost for good.

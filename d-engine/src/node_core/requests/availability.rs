@@ -18,7 +18,7 @@ use crate::apply::access_floor::AccessFloor;
 use crate::node_core::tasks::revision_bump;
 use crate::node_core::{NodeCore, RETRY_INTERVAL};
 use crate::util::sync::lock;
-use crate::view::Stall;
+use crate::view::{Stall, is_named};
 
 /// The interval between two checks while something is wrong.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -68,9 +68,7 @@ impl NodeCore {
             return true;
         }
         let status = self.view.status();
-        let own = status.membership.member(status.node);
-        let is_member = own.is_some_and(|own| own.incarnation == status.identity.incarnation);
-        let has_state = is_member && self.applied() >= status.membership_index.max(1);
+        let has_state = is_named(&status) && self.applied() >= status.membership_index.max(1);
         self.availability.has_state.fetch_or(has_state, Ordering::Release);
         has_state
     }

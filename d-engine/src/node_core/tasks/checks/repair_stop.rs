@@ -116,8 +116,7 @@ async fn if_healthy(core: &NodeCore, member: &Member, commit: u64) -> Option<u64
 /// Has the state checked again after a check could not read it, and stops the node if the damage lasts.
 pub(crate) async fn watch_unreadable_state(node: Weak<NodeCore>) {
     let Some(view) = node.upgrade().map(|node| Arc::clone(&node.view)) else { return };
-    loop {
-        view.until_state_is_unreadable().await;
+    while view.unreadable_state.subscribe().wait_for(Option::is_some).await.is_ok() {
         let (mut pause, mut reported) = (REREAD_INTERVAL, None);
         while let Some((seen_at, _)) = view.unreadable_state() {
             sleep(pause).await;

@@ -42,8 +42,7 @@ impl Task {
             while let Some(node) = rounds.every(pause).await.filter(|node| node.view.status().role != Role::Failed) {
                 let (status, config, me) = (node.view.status(), &node.config, self.me(&node));
                 // A superseded node may well hear the leader, but it can commit nothing beyond its own replacement.
-                let is_named =
-                    status.membership.member(status.node).is_some_and(|own| own.incarnation == me.status.incarnation);
+                let is_named = crate::view::is_named(&status);
                 let has_advanced = std::mem::replace(&mut commit, status.commit) < status.commit;
                 if me.status.cluster == 0
                     || status.leader.is_some() && is_named && (has_advanced || commit >= status.cluster_commit)
