@@ -8,7 +8,6 @@ use std::ops::RangeInclusive;
 use std::sync::Mutex;
 
 use d_engine_core::compat::PopWhen as _;
-use d_engine_core::{Entry, Error};
 use d_engine_raft::{NodeId, Status};
 
 use super::log::{AppliedRange, SharedLog};
@@ -19,8 +18,6 @@ pub(crate) const BACKUP_HOLD: u64 = 0;
 const DEFAULT_MAX_BYTES: u64 = 256 << 20;
 /// The bytes that are read at once, and the resolution of the measurement.
 const SPAN_BYTES: usize = 256 << 10;
-/// The number of entries that count as empty after a failed read.
-const SKIPPED_ENTRIES: u64 = 1024;
 
 pub(crate) struct Holds(Mutex<State>);
 
@@ -142,17 +139,9 @@ impl Holds {
     pub(crate) fn measure(&self, log: &SharedLog) {
         loop {
             let Some(range) = lock(&self.0).unmeasured() else { break };
-            let (first, end) = (*range.start(), *range.end());
-            let span = match log.read_blocking(range, SPAN_BYTES) {
-                None | Some(Err(Error::Compacted { .. })) => break,
-                Some(Ok(entries)) if !entries.is_empty() => {
-                    let bytes = entries.iter().map(Entry::encoded_len).sum::<usize>() as u64;
-                    Span { first, last: first + entries.len() as u64 - 1, bytes }
-                }
-                // The stream reports the error when it gets there. Later entries must still count towards the limit.
-                Some(_) => Span { first, last: end.min(first + SKIPPED_ENTRIES - 1), bytes: 0 },
-            };
-            lock(&self.0).push(span);
+            let first = *range.start();
+            let Some((last, bytes)) = log.measure(range, SPAN_BYTES) else { break };
+            lock(&self.0).push(Span { first, last, bytes });
         }
         lock(&self.0).is_measuring = false;
     }

@@ -79,13 +79,20 @@ impl SharedLog {
         }
     }
 
-    /// Like [`read`](SharedLog::read), on the calling thread.
-    pub(crate) fn read_blocking(
-        &self,
-        range: RangeInclusive<u64>,
-        max_bytes: usize,
-    ) -> Option<Result<Vec<Entry>, Error>> {
-        self.store.with(&self.applied(), |log, runtime| runtime.block_on(log.read_limited(range, max_bytes)))
+    /// Measures the first entries of `range`, and returns the last one's index and their size. Returns `None` if they are purged, or the
+    /// node has stopped. Blocks.
+    pub(crate) fn measure(&self, range: RangeInclusive<u64>, max_bytes: usize) -> Option<(u64, u64)> {
+        /// The number of entries that count as empty after a failed read.
+        const SKIPPED_ENTRIES: u64 = 1024;
+        let (first, end) = (*range.start(), *range.end());
+        match self.store.with(&self.applied(), |log, runtime| runtime.block_on(log.read_limited(range, max_bytes)))? {
+            Err(Error::Compacted { .. }) => None,
+            Ok(entries) if !entries.is_empty() => {
+                Some((first + entries.len() as u64 - 1, entries.iter().map(Entry::encoded_len).sum::<usize>() as u64))
+            }
+            // Damage is reported by the scrub, or by a reader that needs these entries. Later entries must still count.
+            _ => Some((end.min(first + SKIPPED_ENTRIES - 1), 0)),
+        }
     }
 
     /// Ends the streams and refuses new reads.

@@ -70,9 +70,9 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
     #[cfg(feature = "server")]
     node.spawn(sampling::watch_space(rounds()));
 
-    let (sizes, restored) = log_sizes;
-    node.spawn(log_limit::measure_restored(node, Arc::clone(&sizes), restored));
-    node.spawn(log_limit::enforce(rounds(), Arc::clone(&sizes), node.snapshots.newest_index()));
+    let ((sizes, restored), covered) = (log_sizes, node.snapshots.newest_index());
+    node.spawn(log_limit::measure_restored(Arc::clone(&node.view), Arc::clone(&sizes), covered + 1, restored));
+    node.spawn(log_limit::enforce(rounds(), Arc::clone(&sizes), covered));
     if let Some(dir) = &dir {
         node.spawn(space::watch(node, dir.clone()));
         node.spawn(space::relief::run(rounds(), dir.clone(), sizes));

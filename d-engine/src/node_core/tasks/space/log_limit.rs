@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_api::TransferProgress;
-use d_engine_core::{Entry, Error};
 use d_engine_raft::{Input, NodeId, PeerStatus};
 use tokio::time::Instant;
 
 use crate::host::room::{Level, Room};
 use crate::node_core::NodeCore;
 use crate::node_core::tasks::Rounds;
+use crate::util::threads::spawn_blocking;
+use crate::view::View;
 use crate::view::log_sizes::LogSizes;
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -26,31 +27,17 @@ const LIMIT_BYTES_MIN: u64 = 16 << 20;
 const ROOM_BYTES_MIN: u64 = 1 << 20;
 /// The bytes that are read at once to measure the entries of an earlier run.
 const READ_BYTES: usize = 1 << 20;
-/// The number of entries that count as empty after a failed read.
-const SKIPPED_ENTRIES: u64 = 1024;
 
-/// Returns the task that measures the entries between the snapshot and `restored`, so that they count towards the next snapshot.
-pub(crate) fn measure_restored(
-    node: &Arc<NodeCore>,
-    sizes: Arc<LogSizes>,
-    restored: u64,
-) -> impl Future<Output = ()> + use<> {
-    let (view, mut next) = (Arc::clone(&node.view), node.snapshots.newest_index() + 1);
-    async move {
-        let mut bytes = 0;
-        // A larger size is the log's own figure, which includes all of these entries.
-        while next <= restored && sizes.bytes_of(restored) <= bytes {
-            match view.log.read(next..=restored, READ_BYTES).await {
-                None | Some(Err(Error::Compacted { .. })) => return,
-                Some(Ok(entries)) if !entries.is_empty() => {
-                    bytes += entries.iter().map(Entry::encoded_len).sum::<usize>() as u64;
-                    sizes.raise(restored, bytes);
-                    next += entries.len() as u64;
-                }
-                // Damage is reported by the scrub, or by a reader that needs these entries.
-                Some(_) => next += SKIPPED_ENTRIES,
-            }
-        }
+/// Measures the entries from `next` to `restored`, which follow the snapshot, so that they count towards the next one.
+pub(crate) async fn measure_restored(view: Arc<View>, sizes: Arc<LogSizes>, mut next: u64, restored: u64) {
+    let mut bytes = 0;
+    // A larger size is the log's own figure, which includes all of these entries.
+    while next <= restored && sizes.bytes_of(restored) <= bytes {
+        let view = Arc::clone(&view);
+        let measured = spawn_blocking(move || view.log.measure(next..=restored, READ_BYTES)).await;
+        let Ok(Some((last, more))) = measured else { return };
+        (next, bytes) = (last + 1, bytes + more);
+        sizes.raise(restored, bytes);
     }
 }
 
