@@ -26,8 +26,7 @@ use crate::data_dir::restore_marker::{self, RESTORING};
 use crate::data_dir::volume::{self, STORES};
 use crate::node_core::{JUMP_MAX, SHORT_JUMP};
 use crate::snapshots::store::{Configuration, Record, SnapshotStore};
-use crate::util::fs::make_dir_all;
-use crate::util::threads::spawn_blocking;
+use crate::util::fs::{entries, make_dir_all};
 use crate::{NodeBuilder, NodeId, SharedStateMachine, SnapshotSection, StartupError};
 pub use recover::{Recovered, SalvageOptions, Salvaged, Survivor};
 pub use replay::{replay, state_digest};
@@ -268,9 +267,7 @@ impl RebuildError {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RebuildError> + Send + 'static,
 ) -> Result<T, RebuildError> {
-    spawn_blocking(work).await.unwrap_or_else(|error| {
-        Err(StartupError::system("creating the directory")(std::io::Error::other(error)).into())
-    })
+    crate::error::blocking("creating the directory", move || Ok(work())).await?
 }
 
 /// A directory that is being made, and the node that it is to become.
@@ -291,8 +288,15 @@ impl Making<'_> {
     /// Keeps what was built in the snapshot store as the snapshot of `at`.
     fn keep(&self, snapshots: &SnapshotStore, at: LogId, sum: SnapshotChecksum) -> Result<Arc<Record>, Error> {
         let configuration = Configuration { index: at.index, membership: self.membership.clone() };
-        snapshots.keep_built(at, &configuration, sum)?;
+        snapshots.keep_built(at, &configuration, sum, None)?;
         snapshots.newest().ok_or_else(|| Error::invalid("the snapshot is missing from the snapshot store"))
+    }
+
+    /// Takes a snapshot of the present state, and returns its last entry.
+    fn take_snapshot(&self, snapshots: &SnapshotStore) -> Result<LogId, Error> {
+        let at = self.stores.machine.last_applied();
+        let sum = self.runtime.block_on(self.stores.machine.generate_snapshot_data(snapshots.begin_build()?, at))?;
+        self.keep(snapshots, at, sum).map(|_| at)
     }
 
     /// Applies the changes that were requested for the new cluster, each as an entry of its own.
@@ -379,12 +383,9 @@ fn claim(dir: &Path) -> Result<(), RebuildError> {
 
 /// Names in a directory but for what a file system puts into its root.
 fn content(dir: &Path) -> Result<Vec<String>, RebuildError> {
-    let list = || {
-        let names = std::fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
-        names.collect::<std::io::Result<Vec<_>>>()
-    };
-    let names = list().map_err(StartupError::system("listing the new data directory"))?;
-    Ok(names.into_iter().filter(|name| name != "lost+found").collect())
+    let paths = entries(dir).map_err(StartupError::system("listing the new data directory"))?;
+    let names = paths.iter().filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned()));
+    Ok(names.filter(|name| name != "lost+found").collect())
 }
 
 /// Takes back a claim and everything that was made since, the marker last. What cannot be removed stays marked.

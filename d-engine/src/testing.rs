@@ -52,7 +52,7 @@ pub use builder::ClusterBuilder;
 pub use error::TestError;
 pub use fault::{Fault, FaultKind, schedule};
 
-use builder::{Options, address};
+use builder::address;
 use network::Links;
 
 /// Between two looks whether something has come about.
@@ -95,7 +95,7 @@ pub struct Cluster {
     router: LocalRouter,
     links: Arc<Links>,
     ports: ports::Ports,
-    options: Options,
+    options: ClusterBuilder,
     directory: tempfile::TempDir,
 }
 
@@ -194,12 +194,8 @@ impl Cluster {
     /// Returns [`ClientError::Unknown`] if the command may have been applied, `Rejected` if it was rejected, or the last error when the
     /// timeout expires.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Reply, ClientError> {
-        let command = command.into();
-        self.ask(|node| {
-            let command = command.clone();
-            async move { node.propose(command).await }
-        })
-        .await
+        let command: &Bytes = &command.into();
+        self.ask(|node| async move { node.propose(command.clone()).await }).await
     }
 
     /// Performs a linearizable read through any available node, retrying until one responds.
@@ -207,12 +203,8 @@ impl Cluster {
     /// # Errors
     /// Returns `Rejected` if the query was rejected, or the last error when the timeout expires.
     pub async fn read(&self, query: impl Into<Bytes>) -> Result<Reply, ClientError> {
-        let query = query.into();
-        self.ask(|node| {
-            let query = query.clone();
-            async move { node.read(query).await }
-        })
-        .await
+        let query: &Bytes = &query.into();
+        self.ask(|node| async move { node.read(query.clone()).await }).await
     }
 
     /// Asks one node after the other, the leader first, until one serves.
@@ -344,7 +336,7 @@ impl Cluster {
         };
         let started = Instant::now();
         let node = loop {
-            match self.options.start(id, self.directory(id), joins, &self.router, disk_delay.clone()).await {
+            match self.options.start_node(id, self.directory(id), joins, &self.router, disk_delay.clone()).await {
                 Ok(node) => break node,
                 // A task of its life before may hold a file for a moment longer.
                 Err(StartupError::Locked { .. }) if started.elapsed() < self.options.timeout => sleep(LOOK).await,

@@ -1,11 +1,9 @@
 //! The latest results of the node's background work: consistency checks, scrubs and the backup.
 
-use std::time::SystemTime;
-
 use d_engine_api::{BackupReport, CheckReport, DigestReport, NodeEvent, ScrubReport};
+use d_engine_core::command::unix_time_ms;
 
 use super::View;
-use crate::util::clock::milliseconds;
 use crate::util::sync::lock;
 
 /// The fields of the same names in [`NodeReport`](d_engine_api::NodeReport).
@@ -22,8 +20,7 @@ impl View {
     pub(crate) fn maintenance(&self) -> Maintenance {
         let mut maintenance = lock(&self.maintenance).clone();
         if let Some(backup) = &mut maintenance.backup {
-            let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, milliseconds);
-            backup.lag_ms = backup.pending_since_ms.map_or(0, |since| now.saturating_sub(since));
+            backup.lag_ms = backup.pending_since_ms.map_or(0, |since| unix_time_ms().saturating_sub(since));
         }
         maintenance
     }
@@ -32,24 +29,14 @@ impl View {
         lock(&self.maintenance).digest = Some(digest);
     }
 
-    /// Records whether the latest check that finished could read the state: if not, its index and the error.
-    pub(crate) fn note_unreadable_state(&self, failure: Option<(u64, String)>) {
-        self.unreadable_state.send_replace(failure);
-    }
-
     pub(crate) fn unreadable_state(&self) -> Option<(u64, String)> {
         self.unreadable_state.borrow().clone()
-    }
-
-    pub(crate) async fn until_state_is_unreadable(&self) {
-        // The sender lives as long as `self`.
-        let _ = self.unreadable_state.subscribe().wait_for(Option::is_some).await;
     }
 
     /// Sets the unrepaired damage that the node reports, between two scrubs.
     pub(crate) fn note_damage(&self, damage: Option<String>) {
         let mut scrub = lock(&self.maintenance).scrub.clone().unwrap_or_default();
-        (scrub.at_ms, scrub.damage) = (d_engine_core::command::unix_time_ms(), damage);
+        (scrub.at_ms, scrub.damage) = (unix_time_ms(), damage);
         self.note_scrub(scrub);
     }
 

@@ -4,7 +4,6 @@
 //! Each replica copies it to the file `PROMOTIONS`, because the log may be purged. A snapshot does not carry it, so the leader appends
 //! it again after each snapshot.
 
-use std::fmt::Write as _;
 use std::fs;
 use std::io::ErrorKind;
 use std::sync::{Mutex, OnceLock};
@@ -15,7 +14,7 @@ use d_engine_core::{Entry, Reader, Result};
 use d_engine_raft::NodeId;
 
 use crate::file_names::PROMOTIONS;
-use crate::util::fs::{io_error, replace, sync_dir};
+use crate::util::fs::{remove_file, replace};
 use crate::util::sync::lock;
 
 const FILE_VERSION: &str = "d-engine promotions 1";
@@ -95,12 +94,9 @@ impl Promotions {
         let mut stored = lock(&self.stored);
         let records = self.records();
         let Some(dir) = self.dir.get().filter(|_| *stored != records) else { return };
-        let written = dir.within(|dir| {
-            let path = dir.join(PROMOTIONS);
-            match &records[..] {
-                [] => fs::remove_file(&path).map_err(io_error("removing", &path)).and_then(|()| sync_dir(dir)),
-                records => replace(&path, &format(records)),
-            }
+        let written = dir.within(|dir| match &records[..] {
+            [] => remove_file(&dir.join(PROMOTIONS)),
+            records => replace(&dir.join(PROMOTIONS), &format(records)),
         });
         match written {
             Ok(()) => *stored = records,
@@ -125,8 +121,7 @@ impl Learner {
 fn format(records: &[Record]) -> String {
     let mut text = format!("{FILE_VERSION}\n");
     for Record { learner: Learner { node, incarnation }, index } in records {
-        // Writing to a string cannot fail.
-        let _ = writeln!(text, "{node} {incarnation:032x} {index}");
+        text += &format!("{node} {incarnation:032x} {index}\n");
     }
     text
 }

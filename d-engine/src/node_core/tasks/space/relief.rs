@@ -1,6 +1,6 @@
 //! Frees disk space while there is little: takes snapshots early, so that the log can be purged, and removes the spare snapshot.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_core::directory::OpenDirectory;
@@ -10,7 +10,8 @@ use crate::apply::read_pool::job;
 use crate::data_dir::reserve;
 use crate::host::room::{Level, Room};
 use crate::node_core::NodeCore;
-use crate::node_core::tasks::running;
+use crate::node_core::tasks::Rounds;
+use crate::transport::snapshots::on_store;
 use crate::util::fs::size_on_disk;
 use crate::util::threads::spawn_blocking;
 use crate::view::log_sizes::LogSizes;
@@ -23,12 +24,10 @@ const SHORT_LOG_BYTES_MIN: u64 = 4 << 20;
 /// With `snapshot.kept` above its default, the operator wants the old snapshots.
 const KEPT_MAX: usize = 2;
 
-pub(crate) async fn run(node: Weak<NodeCore>, dir: OpenDirectory, sizes: Arc<LogSizes>) {
+pub(crate) async fn run(rounds: Rounds, dir: OpenDirectory, sizes: Arc<LogSizes>) {
     let mut previous = Attempt::default();
     let mut has_tried_in_shortage = false;
-    loop {
-        sleep(INTERVAL).await;
-        let Some(node) = running(&node) else { return };
+    while let Some(node) = rounds.after(INTERVAL).await {
         let room = node.view.space.room();
         has_tried_in_shortage &= room.level == Level::Short;
         if room.level == Level::Ample {
@@ -51,8 +50,12 @@ pub(crate) async fn run(node: Weak<NodeCore>, dir: OpenDirectory, sizes: Arc<Log
             && now.applied > covered
             && allocated_log_bytes(&dir).await >= SHORT_LOG_BYTES_MIN.max(snapshot_bytes / 8);
         let is_due = has_shrunk || is_long || is_log_worth_purging(sizes.bytes_after(since), snapshot_bytes, room);
-        if room.level == Level::Short && node.config.snapshot.kept <= KEPT_MAX && node.snapshots.kept().len() > 1 {
-            remove_spare_snapshot(&node).await;
+        if room.level == Level::Short
+            && node.config.snapshot.kept <= KEPT_MAX
+            && node.snapshots.kept().len() > 1
+            && let Err(error) = on_store(&node.snapshots, |store| store.remove_spares()).await
+        {
+            tracing::warn!(node = node.id(), %error, "cannot verify the newest snapshot, so the older one is kept");
         }
         if !is_due {
             previous.keys = previous.keys.max(now.keys);
@@ -103,13 +106,6 @@ async fn allocated_log_bytes(dir: &OpenDirectory) -> u64 {
 fn is_log_worth_purging(log_bytes: u64, snapshot_bytes: u64, room: Room) -> bool {
     let min = if room.level == Level::Short { snapshot_bytes / 8 } else { snapshot_bytes / 2 };
     log_bytes >= min.max(room.headroom / 4)
-}
-
-async fn remove_spare_snapshot(node: &NodeCore) {
-    let store = Arc::clone(&node.snapshots);
-    if let Ok(Err(error)) = spawn_blocking(move || store.remove_spares()).await {
-        tracing::warn!(node = node.id(), %error, "cannot verify the newest snapshot, so the older one is kept");
-    }
 }
 
 /// Lets the state machine rewrite its own files without the deleted data.
