@@ -18,8 +18,17 @@ pub fn inspect_host(data_dir: &Path) -> Host {
 
 pub(crate) fn look(data_dir: &Path, trend: &SpaceTrend) -> Host {
     let mut host = Host::default();
-    #[cfg(target_os = "linux")]
-    linux::describe(&mut host);
+    if cfg!(target_os = "linux") {
+        const CLOCK_SOURCES: &str = "/sys/devices/system/clocksource/clocksource0";
+        let read = |path: &str| std::fs::read_to_string(path).ok().map(|text| text.trim().to_owned());
+        host.boot = read("/proc/sys/kernel/random/boot_id");
+        host.clock_source = read(&format!("{CLOCK_SOURCES}/current_clocksource"));
+        let sources = read(&format!("{CLOCK_SOURCES}/available_clocksource")).unwrap_or_default();
+        let others = sources.split_whitespace().filter(|source| host.clock_source.as_deref() != Some(source));
+        host.other_clock_sources = others.map(str::to_owned).collect();
+        host.files_open = crate::host::files_open();
+        [host.memory_used, host.memory_swapped] = memory::resident_and_swapped();
+    }
     host.files_max = crate::util::os::open_files_max();
     host.memory_max = memory::limit();
     host.directories = space::directories(data_dir, trend);
@@ -41,30 +50,6 @@ impl NodeConfig {
         settings.snapshot_entries = self.snapshot.entries;
         settings.snapshot_bytes = self.snapshot.bytes;
         settings
-    }
-}
-
-#[cfg(target_os = "linux")]
-mod linux {
-    use std::fs;
-    use std::path::Path;
-
-    use d_engine_api::Host;
-
-    const CLOCK_SOURCES: &str = "/sys/devices/system/clocksource/clocksource0";
-
-    pub(super) fn describe(host: &mut Host) {
-        host.boot = read("/proc/sys/kernel/random/boot_id");
-        host.clock_source = read(format!("{CLOCK_SOURCES}/current_clocksource"));
-        let sources = read(format!("{CLOCK_SOURCES}/available_clocksource")).unwrap_or_default();
-        let others = sources.split_whitespace().filter(|source| host.clock_source.as_deref() != Some(source));
-        host.other_clock_sources = others.map(str::to_owned).collect();
-        host.files_open = crate::host::files_open();
-        [host.memory_used, host.memory_swapped] = super::memory::resident_and_swapped();
-    }
-
-    fn read(path: impl AsRef<Path>) -> Option<String> {
-        fs::read_to_string(path).ok().map(|text| text.trim().to_owned())
     }
 }
 

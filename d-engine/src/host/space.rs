@@ -54,7 +54,7 @@ fn directory(path: &Path, holds: &str, trend: &SpaceTrend) -> Option<Directory> 
     directory.risky_kind = risky_kind(path);
     directory.total = total;
     directory.free = free;
-    directory.full_in_s = trend.full_in(device, directory.free).map(|time| time.as_secs());
+    directory.full_in_s = trend.devices.get(&device).and_then(|it| it.full_in(free)).map(|time| time.as_secs());
     Some(directory)
 }
 
@@ -97,10 +97,6 @@ impl SpaceTrend {
         for (device, free) in free {
             self.devices.entry(device).or_default().push(Sample { at: now, free });
         }
-    }
-
-    fn full_in(&self, device: u64, free: u64) -> Option<Duration> {
-        self.devices.get(&device)?.full_in(free)
     }
 }
 

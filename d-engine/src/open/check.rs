@@ -80,19 +80,13 @@ fn is_writable(dir: &Path) -> Result<(), Error> {
     while !there.exists() {
         there = parent(there);
     }
-    let is_directory = if there.is_dir() { Ok(()) } else { Err(std::io::ErrorKind::NotADirectory.into()) };
-    is_directory.and_then(|()| may_write(there)).map_err(io_error("writing to", there))
-}
-
-#[cfg(unix)]
-fn may_write(dir: &Path) -> std::io::Result<()> {
-    use rustix::fs::{Access, access};
-    Ok(access(dir, Access::WRITE_OK | Access::EXEC_OK)?)
-}
-
-#[cfg(not(unix))]
-fn may_write(_: &Path) -> std::io::Result<()> {
-    Ok(())
+    let checked = if there.is_dir() { Ok(()) } else { Err(std::io::ErrorKind::NotADirectory.into()) };
+    #[cfg(unix)]
+    let checked = checked.and_then(|()| {
+        use rustix::fs::{Access, access};
+        Ok(access(there, Access::WRITE_OK | Access::EXEC_OK)?)
+    });
+    checked.map_err(io_error("writing to", there))
 }
 
 /// Whether no node has the log of another engine open.

@@ -113,31 +113,21 @@ pub(crate) fn make_dir_all(dir: &Path) -> Result<()> {
 
 /// Gives `from` the name `to`, which nothing else may have; durable on return. Both are in the same directory.
 pub(crate) fn rename_new(from: &Path, to: &Path) -> Result<()> {
-    if !rename_without_replacing(from, to).map_err(io_error("naming", to))? {
-        // The system cannot do both in one step.
-        if fs::symlink_metadata(to).is_ok() {
-            return Err(io_error("naming", to)(io::ErrorKind::AlreadyExists.into()));
+    let rename = || {
+        #[cfg(any(target_os = "linux", target_vendor = "apple"))]
+        {
+            use rustix::fs::{CWD, RenameFlags, renameat_with};
+            use rustix::io::Errno;
+            match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+                Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => {}
+                renamed => return renamed.map_err(io::Error::from),
+            }
         }
-        fs::rename(from, to).map_err(io_error("naming", to))?;
-    }
+        // The system cannot do both in one step.
+        if fs::symlink_metadata(to).is_ok() { Err(io::ErrorKind::AlreadyExists.into()) } else { fs::rename(from, to) }
+    };
+    rename().map_err(io_error("naming", to))?;
     sync_dir(parent(to))
-}
-
-/// Whether the system can do it.
-#[cfg(any(target_os = "linux", target_vendor = "apple"))]
-fn rename_without_replacing(from: &Path, to: &Path) -> io::Result<bool> {
-    use rustix::fs::{CWD, RenameFlags, renameat_with};
-    use rustix::io::Errno;
-    match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
-        Ok(()) => Ok(true),
-        Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => Ok(false),
-        Err(error) => Err(error.into()),
-    }
-}
-
-#[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
-fn rename_without_replacing(_: &Path, _: &Path) -> io::Result<bool> {
-    Ok(false)
 }
 
 /// Lets two names change places in one step, not durable before the directory above is synced.
