@@ -115,6 +115,12 @@ impl LocalRouter {
         write_lock(&self.net).weather = weather;
     }
 
+    /// A copy, so that the lock is not held while a message is carried.
+    #[cfg(feature = "testing")]
+    fn weather(&self) -> Option<Arc<dyn Weather>> {
+        read_lock(&self.net).weather.clone()
+    }
+
     /// The event loop of `to`, if a message from `from` gets there.
     fn connected(&self, from: NodeId, to: NodeId) -> Option<Arc<EventLoop>> {
         let net = read_lock(&self.net);
@@ -184,12 +190,8 @@ impl Transport for InProcess {
         let from = self.node;
         messages.iter().for_each(|(to, message)| trace::sent(from, *to, message));
         #[cfg(feature = "testing")]
-        {
-            // Not within the condition, which would keep the lock while the message is carried.
-            let weather = read_lock(&self.router.net).weather.clone();
-            if let Some(weather) = weather {
-                return messages.drain(..).for_each(|(to, message)| weather.carry(&self.router, from, to, message));
-            }
+        if let Some(weather) = self.router.weather() {
+            return messages.drain(..).for_each(|(to, message)| weather.carry(&self.router, from, to, message));
         }
         // Stable: the order of messages to one peer stays.
         messages.sort_by_key(|(to, _)| *to);
@@ -282,11 +284,8 @@ impl SnapshotSink for Chunks {
 
     async fn write(&mut self, offset: u64, chunk: Bytes) -> Result<(), String> {
         #[cfg(feature = "testing")]
-        {
-            let weather = read_lock(&self.router.net).weather.clone();
-            if let Some(weather) = weather {
-                weather.carry_chunk(self.from, self.to, chunk.len()).await;
-            }
+        if let Some(weather) = self.router.weather() {
+            weather.carry_chunk(self.from, self.to, chunk.len()).await;
         }
         self.check()?;
         self.sink.write(offset, chunk).await

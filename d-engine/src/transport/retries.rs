@@ -14,16 +14,12 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(crate) struct Retries {
     failures: u32,
-    not_before: Option<Instant>,
+    /// The earliest time for the next attempt.
+    pub(super) not_before: Option<Instant>,
     warned: Option<Instant>,
 }
 
 impl Retries {
-    /// The earliest time for the next attempt.
-    pub(crate) fn not_before(&self) -> Option<Instant> {
-        self.not_before
-    }
-
     /// Records a failure, and returns whether to warn about it.
     pub(crate) fn fail(&mut self, now: Instant) -> bool {
         self.failures = self.failures.saturating_add(1);
@@ -43,11 +39,11 @@ mod tests {
     #[test]
     fn ten_minutes_of_failures_cause_an_attempt_every_two_seconds_and_a_warning_every_minute() {
         let (mut retries, start) = (Retries::default(), Instant::now());
-        assert_eq!(retries.not_before(), None);
+        assert_eq!(retries.not_before, None);
         let (mut now, mut pauses, mut warnings) = (start, Vec::new(), 0);
         while now < start + Duration::from_secs(600) {
             warnings += u32::from(retries.fail(now));
-            let next = retries.not_before().unwrap();
+            let next = retries.not_before.unwrap();
             pauses.push((next - now).as_millis());
             now = next;
         }

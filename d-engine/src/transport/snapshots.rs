@@ -63,7 +63,7 @@ fn suspect(why: String) -> NotSent {
 impl Sending {
     /// Sends the newest snapshot. Returns its last entry if the replica holds that state afterwards.
     pub(crate) async fn run(self) -> Option<LogId> {
-        let (to, not_before) = (self.to, lock(&self.retries).not_before());
+        let (to, not_before) = (self.to, lock(&self.retries).not_before);
         if let Some(time) = not_before {
             tokio::time::sleep_until(time).await;
         }

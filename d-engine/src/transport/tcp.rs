@@ -97,27 +97,6 @@ impl Tcp {
     async fn report_on(&self, connection: &Connection) -> Result<NodeReport, String> {
         connection.report(self.connector.status_deadline()).await.map_err(cause)
     }
-
-    /// The connection for calls to the leader; `None` if its address is not known.
-    fn leader(&self, leader: NodeId) -> Option<Connection> {
-        let (address, socket) = match self.peers.reached(leader) {
-            Some((address, socket)) => {
-                let is_name = address.parse::<SocketAddr>().is_err();
-                (address, is_name.then_some(socket))
-            }
-            None => (self.peers.reached_at(leader).or_else(|| self.view.address_of(leader))?, None),
-        };
-        let mut leaders = lock(&self.leaders);
-        match leaders.get(&leader) {
-            Some((connection, at)) if connection.address() == address && *at == socket => Some(connection.clone()),
-            _ => {
-                let connection = self.connector.connection(&address);
-                let connection = socket.map(|socket| connection.only_at(socket)).unwrap_or(connection);
-                leaders.insert(leader, (connection.clone(), socket));
-                Some(connection)
-            }
-        }
-    }
 }
 
 #[async_trait]
@@ -198,21 +177,38 @@ impl Transport for Tcp {
         self.connector.tls.as_ref().map(NodeTls::expires_at)
     }
 
-    fn connection_to(&self, node: NodeId) -> Option<Connection> {
-        self.leader(node)
+    /// The connection for calls to the leader; `None` if its address is not known.
+    fn connection_to(&self, leader: NodeId) -> Option<Connection> {
+        let (address, socket) = match self.peers.reached(leader) {
+            Some((address, socket)) => {
+                let is_name = address.parse::<SocketAddr>().is_err();
+                (address, is_name.then_some(socket))
+            }
+            None => (self.peers.reached_at(leader).or_else(|| self.view.address_of(leader))?, None),
+        };
+        let mut leaders = lock(&self.leaders);
+        match leaders.get(&leader) {
+            Some((connection, at)) if connection.address() == address && *at == socket => Some(connection.clone()),
+            _ => {
+                let connection = self.connector.connection(&address);
+                let connection = socket.map(|socket| connection.only_at(socket)).unwrap_or(connection);
+                leaders.insert(leader, (connection.clone(), socket));
+                Some(connection)
+            }
+        }
     }
 
     async fn propose(&self, leader: NodeId, command: Bytes, deadline: Instant) -> Result<Attempt<Reply>> {
-        let Some(connection) = self.leader(leader) else { return Ok(Attempt::NotLeader) };
+        let Some(connection) = self.connection_to(leader) else { return Ok(Attempt::NotLeader) };
         attempt(unless_deposed(&self.view, leader, connection.propose(command, true, deadline)).await)
     }
 
     async fn read(&self, leader: NodeId, query: Bytes, deadline: Instant) -> Option<Reply> {
-        self.leader(leader)?.read(query, ReadMode::Linearizable, deadline).await.ok()
+        self.connection_to(leader)?.read(query, ReadMode::Linearizable, deadline).await.ok()
     }
 
     async fn operate(&self, leader: NodeId, operation: &Operation, deadline: Instant) -> Result<Attempt<Operated>> {
-        let Some(connection) = self.leader(leader) else { return Ok(Attempt::NotLeader) };
+        let Some(connection) = self.connection_to(leader) else { return Ok(Attempt::NotLeader) };
         attempt(unless_deposed(&self.view, leader, connection.operate(operation.clone(), true, deadline)).await)
     }
 
