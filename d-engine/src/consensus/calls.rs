@@ -11,7 +11,7 @@ use crate::event_loop::{Applied, Refusal, ReplySender};
 pub(super) const PROPOSAL: u64 = 0;
 
 /// An administrator's call.
-enum Order {
+pub(super) enum Order {
     Change(ReplySender<u64>),
     Transfer(ReplySender<()>),
     Mark(ReplySender<LogId>),
@@ -46,17 +46,9 @@ impl Calls {
         2 * self.reads.insert(reply) + 1
     }
 
-    /// Remembers a change of the membership; gives its number, which is even as those of all orders.
-    pub(super) fn change(&mut self, reply: ReplySender<u64>) -> u64 {
-        2 * self.orders.insert(Order::Change(reply)) + 2
-    }
-
-    pub(super) fn transfer(&mut self, reply: ReplySender<()>) -> u64 {
-        2 * self.orders.insert(Order::Transfer(reply)) + 2
-    }
-
-    pub(super) fn mark(&mut self, reply: ReplySender<LogId>) -> u64 {
-        2 * self.orders.insert(Order::Mark(reply)) + 2
+    /// Remembers an order, and returns its number, which is even.
+    pub(super) fn order(&mut self, order: Order) -> u64 {
+        2 * self.orders.insert(order) + 2
     }
 
     /// The caller of the next proposal that is answered.
@@ -182,7 +174,7 @@ mod tests {
         let _reads: Vec<_> = (0..3).map(|_| events.read_alone(false).unwrap()).collect();
         events.take_events(&mut events_taken);
         let ids = events_taken.into_iter().map(|event| match event {
-            Event::Change { reply, .. } => calls.change(reply),
+            Event::Change { reply, .. } => calls.order(Order::Change(reply)),
             Event::Read { reply, .. } => calls.read(reply),
             _ => panic!("no such call was made"),
         });

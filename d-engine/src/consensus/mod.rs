@@ -41,7 +41,7 @@ use crate::transport::snapshots::Sending;
 use crate::util::clock::Clock;
 use crate::util::trace;
 use crate::view::{Stall, View};
-use calls::{Calls, PROPOSAL};
+use calls::{Calls, Order, PROPOSAL};
 use remote_results::RemoteResults;
 use round_trips::RoundTrips;
 use stall::StallDetector;
@@ -190,10 +190,10 @@ impl Consensus {
             Event::Propose { command, reply } => Input::Propose { id: calls.propose(reply), command },
             Event::Read { by_lease, reply } => Input::Read { id: calls.read(reply), by_lease },
             Event::Change { change, reply } => {
-                Input::ChangeMembership { id: calls.change(reply), base: None, change: *change }
+                Input::ChangeMembership { id: calls.order(Order::Change(reply)), base: None, change: *change }
             }
-            Event::Transfer { to, reply } => Input::Transfer { id: calls.transfer(reply), to },
-            Event::Mark { data, reply } => Input::Mark { id: calls.mark(reply), data: *data },
+            Event::Transfer { to, reply } => Input::Transfer { id: calls.order(Order::Transfer(reply)), to },
+            Event::Mark { data, reply } => Input::Mark { id: calls.order(Order::Mark(reply)), data: *data },
             Event::Snapshot { reply } => {
                 self.jobs.push(ApplyJob::Snapshot { reply });
                 return None;
