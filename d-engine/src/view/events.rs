@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 
 use d_engine_api::NodeEvent;
+use d_engine_core::command::unix_time_ms;
 use d_engine_core::{MemberKind, Membership};
 use d_engine_raft::{NodeId, Status};
 
@@ -36,7 +37,7 @@ impl Events {
 
     /// Notes something that only this node reports.
     pub(crate) fn note(&self, text: impl Into<String>) {
-        lock(&self.kept).push(text.into(), None);
+        self.add(NodeEvent::new(unix_time_ms(), text.into()));
     }
 
     /// Adds an event that already has its time.
@@ -50,12 +51,16 @@ impl Events {
         let leader = (status.term, status.leader);
         if let (true, Some(node)) = (kept.leader != leader, status.leader) {
             kept.leader = leader;
-            kept.push(format!("node {node} leads in term {}", status.term), Some(status.term));
+            kept.add(NodeEvent::common(
+                unix_time_ms(),
+                format!("node {node} leads in term {}", status.term),
+                status.term,
+            ));
         }
         if kept.membership.members != status.membership.members && !status.membership.is_joint() {
             let before = std::mem::replace(&mut kept.membership, status.membership.clone());
             for text in changes(&before, &status.membership, status.membership_index) {
-                kept.push(text, Some(status.membership_index));
+                kept.add(NodeEvent::common(unix_time_ms(), text, status.membership_index));
             }
         }
     }
@@ -67,14 +72,6 @@ impl Events {
 }
 
 impl Kept {
-    fn push(&mut self, text: String, common_at: Option<u64>) {
-        let now = d_engine_core::command::unix_time_ms();
-        self.add(match common_at {
-            Some(at) => NodeEvent::common(now, text, at),
-            None => NodeEvent::new(now, text),
-        });
-    }
-
     fn add(&mut self, event: NodeEvent) {
         if self.events.len() == EVENTS_MAX {
             self.events.pop_front();

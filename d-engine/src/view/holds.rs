@@ -21,6 +21,7 @@ const SPAN_BYTES: usize = 256 << 10;
 
 pub(crate) struct Holds(Mutex<State>);
 
+#[derive(Default)]
 struct State {
     holds: BTreeMap<u64, Hold>,
     next_id: u64,
@@ -47,15 +48,7 @@ struct Span {
 
 impl Holds {
     pub(super) fn new(status: &Status) -> Self {
-        Self(Mutex::new(State {
-            holds: BTreeMap::new(),
-            next_id: 0,
-            applied: AppliedRange::of(status),
-            is_disk_full: false,
-            room: u64::MAX,
-            spans: VecDeque::new(),
-            is_measuring: false,
-        }))
+        Self(Mutex::new(State { applied: AppliedRange::of(status), room: u64::MAX, ..State::default() }))
     }
 
     pub(super) fn note_status(&self, status: &Status) {

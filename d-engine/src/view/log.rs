@@ -22,7 +22,7 @@ pub(crate) struct SharedLog {
 ///
 /// Both indexes come from one status of the consensus core. The state machine's own index would not do: while a snapshot is being
 /// installed, it is ahead of a log that may still contain another leader's uncommitted entries.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct AppliedRange {
     pub(crate) first: u64,
     pub(crate) last: u64,

@@ -13,7 +13,7 @@ mod stall;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use d_engine_api::metrics::Total;
@@ -113,7 +113,7 @@ impl View {
         self.events.note_status(&status);
         self.holds.note_status(&status);
         self.log.note_status(&status);
-        let before = std::mem::replace(&mut *self.lock(), status);
+        let before = std::mem::replace(&mut *lock(&self.status), status);
         let moved = leadership(&before) != now;
         if moved {
             self.leader.store(now.leader.unwrap_or(0), Ordering::Release);
@@ -129,7 +129,7 @@ impl View {
                 hello.incarnation = identity.incarnation;
             });
         }
-        let status = self.lock();
+        let status = lock(&self.status);
         if moved || before.role != status.role {
             tracing::info!(node = status.node, term = now.term, role = ?status.role, leader = now.leader, "role or leader changed");
         }
@@ -166,7 +166,7 @@ impl View {
     /// Returns how many entries the node has yet to apply, or `None` if it has caught up or knows no leader. Must follow every
     /// [`publish`](Self::publish), which may start or end a round of catching up.
     pub(crate) fn check_caught_up(&self, applied: u64, now: Duration, stall_limit: Duration) -> Option<u64> {
-        let status = self.lock();
+        let status = lock(&self.status);
         lock(&self.catch_up).check(&status, applied.max(status.applied), now, stall_limit)
     }
 
@@ -189,15 +189,15 @@ impl View {
     }
 
     pub(crate) fn status(&self) -> Status {
-        self.lock().clone()
+        lock(&self.status).clone()
     }
 
     pub(crate) fn node(&self) -> NodeId {
-        self.lock().node
+        lock(&self.status).node
     }
 
     pub(crate) fn failure(&self) -> Option<String> {
-        self.lock().failure.clone()
+        lock(&self.status).failure.clone()
     }
 
     /// Whether the node has failed for good. A node that waits to rejoin reports a [failure](Self::failure) too, but recovers.
@@ -223,13 +223,13 @@ impl View {
 
     /// Where a member is reached.
     pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
-        self.lock().membership.member(node).map(|member| member.address.clone())
+        lock(&self.status).membership.member(node).map(|member| member.address.clone())
     }
 
     /// The members to dial; none while the node belongs to no cluster.
     #[cfg(feature = "server")]
     pub(crate) fn members(&self) -> Vec<(NodeId, String)> {
-        members(&self.lock())
+        members(&lock(&self.status))
     }
 
     /// Takes over the clock drift that a peer assumes, if it is higher. Nothing depends on it, but older nodes refuse a peer that
@@ -246,10 +246,6 @@ impl View {
     #[cfg(feature = "server")]
     pub(crate) fn hello(&self) -> watch::Receiver<Hello> {
         self.hello.subscribe()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Status> {
-        lock(&self.status)
     }
 }
 
