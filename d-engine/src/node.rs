@@ -420,14 +420,14 @@ impl Node {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn wait_ready(&self, deadline: Duration) -> Result<(), StartupError> {
+        let core = self.core();
         let ready = async {
             loop {
-                match self.core().confirm_read(false).await {
+                match core.confirm_read(false).await {
                     Ok(()) => return Ok(()),
                     Err(ClientError::ShuttingDown) => return Err(ClientError::ShuttingDown.to_string()),
                     Err(error)
-                        if self.core().view.failure().is_some()
-                            && !self.core().standing.will_rejoin(&self.core().config, &self.core().view) =>
+                        if core.view.failure().is_some() && !core.standing.will_rejoin(&core.config, &core.view) =>
                     {
                         return Err(error.to_string());
                     }
@@ -436,7 +436,7 @@ impl Node {
                 }
             }
         };
-        let ready = tokio::time::timeout(deadline, ready).await.unwrap_or_else(|_| Err(self.core().situation()));
+        let ready = tokio::time::timeout(deadline, ready).await.unwrap_or_else(|_| Err(core.situation()));
         ready.map_err(|why| StartupError::NotReady { why })
     }
 

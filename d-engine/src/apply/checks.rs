@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use d_engine_api::{CheckReport, DigestReport};
+use d_engine_api::DigestReport;
 use d_engine_core::{
     ApplyResult, DigestView, Entry, Error, LogId, Result, StateDigest, StateMachine, checksum, release_free_memory,
 };
@@ -102,13 +102,15 @@ impl Checks {
                 }
             }
             Ok(Mark::Verdict { report, majority }) => {
+                let (node, index, verdict) = (self.replica.node, report.index, report.verdict.name());
                 if !is_replayed {
-                    log_verdict(self.replica.node, &report);
+                    tracing::info!(node, index, verdict, "consistency check finished");
+                    if report.verdict.is_alarm() {
+                        tracing::error!(node, index, verdict, "consistency check failed: {report}");
+                    }
                 }
                 // A replica that was counted in the majority has nothing to compare.
-                let is_in_doubt =
-                    report.differing.iter().chain(&report.unchecked).any(|node| *node == self.replica.node);
-                let index = report.index;
+                let is_in_doubt = report.differing.contains(&node) || report.unchecked.contains(&node);
                 self.replica.view.note_check(report);
                 self.replica.compare(index, |comparison| comparison.majority = majority.filter(|_| is_in_doubt));
             }
@@ -271,14 +273,6 @@ fn is_above_after_release(percent: u64, is_above: impl Fn(u64) -> bool, release:
 /// Computing a digest does not change the state, so a panic only leaves this replica unchecked.
 fn guarded<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     catch(work).unwrap_or_else(|what| Err(Error::backend(format!("the state machine panicked: {what}"))))
-}
-
-fn log_verdict(node: NodeId, report: &CheckReport) {
-    let (index, verdict) = (report.index, report.verdict.name());
-    tracing::info!(node, index, verdict, "consistency check finished");
-    if report.verdict.is_alarm() {
-        tracing::error!(node, index, verdict, "consistency check failed: {report}");
-    }
 }
 
 #[cfg(test)]

@@ -27,7 +27,8 @@ impl NodeConfig {
                 section = key.section();
                 file += &format!("\n{}[{section}]\n", comment(section_about(section).unwrap_or_default()));
             }
-            file += &format!("\n{}{}", comment(&meaning(key)), comment(&format!("[{}]", takes(key))));
+            let meaning = format!("{}. {}", key.about(), key.details());
+            file += &format!("\n{}{}", comment(&meaning), comment(&format!("[{}]", takes(key))));
             let (value, default) = (key.in_file(self), key.in_file(&Self::default()));
             let name = key.name_in_section();
             // With seeds, setting the id to its default differs from leaving it unset.
@@ -42,10 +43,6 @@ impl NodeConfig {
         }
         file
     }
-}
-
-fn meaning(key: &Key) -> String {
-    format!("{}. {}", key.about(), key.details())
 }
 
 /// What a value may be: `milliseconds, 1 or more`.

@@ -44,7 +44,6 @@ pub(crate) use requests::service::take_peer_event;
 pub use tasks::access::admin_recovery::recover_admin;
 use tasks::checks::CheckRequest;
 use tasks::membership::addresses::Addresses;
-use tasks::revision_bump::Awaited;
 pub(crate) use tasks::revision_bump::{JUMP_MAX, SHORT_JUMP};
 
 /// The highest [feature level](d_engine_core::KvCommand::feature_level) that this version can apply, which peers learn in the
@@ -74,7 +73,8 @@ pub(crate) struct NodeCore {
     listeners: Listeners,
     pub(crate) standing: crate::standing::Published,
     availability: Availability,
-    jump: Awaited,
+    /// Whether the state awaited its jump when it was last checked. Only a state that the node starts with can.
+    awaits_jump: AtomicBool,
     check_request: Arc<CheckRequest>,
     quotas: Quotas,
     own_limits: d_engine_core::StoreLimits,
@@ -125,7 +125,7 @@ impl NodeCore {
             reporting: Mutex::new(Reporting::of_node(config.node.id)),
             storage_sizes: Mutex::default(),
             availability: Availability::new(&config, applied.load(Ordering::Acquire), parts.access_floor),
-            jump: Awaited::of(&*machine),
+            awaits_jump: AtomicBool::new(machine.key_value_counts().is_some_and(|counts| counts.awaits_jump)),
             check_request: Arc::default(),
             own_limits: parts.log_limits.and(machine.store_limits()),
             quotas: Quotas::new(&config),

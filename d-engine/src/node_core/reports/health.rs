@@ -1,5 +1,6 @@
 //! Whether the node can serve, for probes and load balancers.
 
+use d_engine_api::admission::AccessState;
 use d_engine_raft::PeerStatus;
 
 use crate::node_core::NodeCore;
@@ -23,10 +24,10 @@ impl NodeCore {
         // This stops a rolling restart before it has replaced every node that can run the application.
         let readiness = readiness.and_then(|()| self.app.as_ref().map_or(Ok(()), |app| app.check_not_retired()));
         // Probes need no token, so this is where an operator can see why clients are refused.
-        match (readiness, self.check_access_state()) {
-            (Err(why), Err(access)) => Err(format!("{why}; {access}")),
-            (readiness, access) => readiness.and(access),
-        }
+        let (AccessState::Behind(access) | AccessState::Unknown(access)) = self.access_state() else {
+            return readiness;
+        };
+        Err(readiness.err().map(|why| format!("{why}; {access}")).unwrap_or(access))
     }
 
     /// How the node is catching up, if it is. The text follows the node's name.

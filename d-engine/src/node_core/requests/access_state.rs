@@ -40,12 +40,4 @@ impl NodeCore {
             )),
         }
     }
-
-    /// Fails, with the reason, while clients are refused.
-    pub(crate) fn check_access_state(&self) -> Result<(), String> {
-        match self.access_state() {
-            AccessState::Behind(why) | AccessState::Unknown(why) => Err(why),
-            AccessState::Current | AccessState::Empty => Ok(()),
-        }
-    }
 }

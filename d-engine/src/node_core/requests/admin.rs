@@ -109,7 +109,12 @@ impl NodeCore {
     }
 
     pub(crate) async fn change(&self, change: Change, deadline: Instant) -> Result<Attempt<Operated>> {
-        let node = subject(&change);
+        // The node that the change is about, for its errors.
+        let node = match change {
+            Change::AddLearner { node, .. } | Change::Promote { node } | Change::Remove { node } => node,
+            Change::Replace { old: node, .. } | Change::SetAddress { node, .. } => node,
+            _ => 0,
+        };
         let term = self.view.status().term;
         let reply = self.serving()?.change(change)?;
         let reply = tokio::time::timeout_at(deadline, reply).await.unwrap_or(Err(Refusal::TimedOut));
@@ -176,16 +181,6 @@ impl NodeCore {
     /// Returns the voter that should take over when this node stops, if this node leads.
     pub(crate) fn successor(&self) -> Option<NodeId> {
         members::successors(self, &self.view.status()).first().map(|peer| peer.node)
-    }
-}
-
-/// The node that a change is about, for its errors.
-fn subject(change: &Change) -> NodeId {
-    match change {
-        Change::AddLearner { node, .. } | Change::Promote { node } | Change::Remove { node } => *node,
-        Change::Replace { old, .. } => *old,
-        Change::SetAddress { node, .. } => *node,
-        _ => 0,
     }
 }
 

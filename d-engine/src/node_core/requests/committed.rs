@@ -68,7 +68,7 @@ impl Committed {
                 Some(Err(error)) => {
                     if let Error::Corrupt { place, indexes } = &error {
                         let damage = Error::Corrupt { place: place.clone(), indexes: indexes.clone() };
-                        self.node.purge_in_background(first..=range.last, damage);
+                        self.node.spawn(self.node.purger().purge_or_fail(first..=range.last, damage));
                     }
                     return Err(error);
                 }

@@ -9,13 +9,11 @@ mod runtime;
 mod sampling;
 mod space;
 
-use std::ops::RangeInclusive;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use d_engine_core::Error;
 use d_engine_core::directory::OpenDirectory;
 
 use super::NodeCore;
@@ -137,13 +135,8 @@ impl Rounds {
 }
 
 impl NodeCore {
-    /// Purges committed entries that a reader has found damaged.
-    pub(super) fn purge_in_background(&self, entries: RangeInclusive<u64>, damage: Error) {
-        self.spawn(self.purger().purge_or_fail(entries, damage));
-    }
-
     /// Starts a task that is aborted when the node stops.
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn_boxed(Box::pin(task));
     }
 

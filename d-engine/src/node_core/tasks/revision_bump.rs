@@ -4,10 +4,10 @@
 //! depend only on the archive either, which may be restored twice. So a restore only marks the state, and the first leader proposes the
 //! jump: to a number that follows the clock. A node serves no client until it has applied the jump.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
-use d_engine_core::{KvCommand, StateMachine};
+use d_engine_core::KvCommand;
 
 use crate::data_dir::restore_marker;
 pub(crate) use crate::file_names::SHORT_JUMP;
@@ -24,18 +24,9 @@ const SHORT_STEP_MICROS: u64 = 20;
 const JUMP_WITHOUT_CLOCK: u64 = 1_000_000_000;
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Whether the state awaited its jump when it was last checked. Only a state that the node starts with can.
-pub(crate) struct Awaited(AtomicBool);
-
-impl Awaited {
-    pub(crate) fn of(machine: &dyn StateMachine) -> Self {
-        Self(AtomicBool::new(machine.key_value_counts().is_some_and(|counts| counts.awaits_jump)))
-    }
-}
-
 /// Whether clients must wait for the jump.
 pub(crate) fn awaits_jump(node: &NodeCore) -> bool {
-    node.jump.0.load(Ordering::Acquire) && revision_before_jump(node).is_some()
+    node.awaits_jump.load(Ordering::Acquire) && revision_before_jump(node).is_some()
 }
 
 /// Why the node serves no client, if it awaits the jump.
@@ -53,7 +44,7 @@ pub(crate) fn check_jumped(node: &NodeCore) -> Result<(), String> {
 #[cold]
 fn revision_before_jump(node: &NodeCore) -> Option<u64> {
     let counts = node.machine.ask(|machine| machine.key_value_counts()).flatten()?;
-    node.jump.0.fetch_and(counts.awaits_jump, Ordering::Release);
+    node.awaits_jump.fetch_and(counts.awaits_jump, Ordering::Release);
     counts.awaits_jump.then_some(counts.revision)
 }
 

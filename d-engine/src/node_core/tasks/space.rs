@@ -17,7 +17,7 @@ use d_engine_core::platform;
 use crate::data_dir::reserve;
 use crate::host::room::{Level, Margins, Room, Volume};
 use crate::node_core::NodeCore;
-use crate::node_core::tasks::running;
+use crate::node_core::tasks::{Rounds, running};
 use crate::util::threads::spawn_blocking;
 
 /// The interval between two measurements while there is ample space. The headroom lasts for several at any write rate.
@@ -33,18 +33,18 @@ pub(super) fn watch(node: &Arc<NodeCore>, dir: OpenDirectory) -> impl Future<Out
     let mut gauge = Gauge { dir, is_data_on_disk, room: Room::default(), can_reserve: true };
     gauge.measure(false);
     note_room(node, gauge.room);
-    let node = Arc::downgrade(node);
+    let rounds = Rounds::of(node);
     async move {
-        loop {
-            tokio::time::sleep(if gauge.room.level == Level::Ample { INTERVAL } else { SHORT_INTERVAL }).await;
-            let serving = || running(&node);
-            let Some(is_blocked) = serving().map(|node| is_blocked_by_full_disk(&node)) else { return };
+        let interval = |room: Room| if room.level == Level::Ample { INTERVAL } else { SHORT_INTERVAL };
+        while let Some(node) = rounds.after(interval(gauge.room)).await {
+            let is_blocked = node.events.shortage() == FailureKind::DiskFull && node.view.status().full.is_some();
+            drop(node);
             let measure = move || {
                 gauge.measure(is_blocked);
                 gauge
             };
             // An error means that the runtime is shutting down.
-            let (Ok(measured), Some(node)) = (spawn_blocking(measure).await, serving()) else { return };
+            let (Ok(measured), Some(node)) = (spawn_blocking(measure).await, running(&rounds.node)) else { return };
             gauge = measured;
             note_room(&node, gauge.room);
         }
@@ -97,10 +97,6 @@ impl Gauge {
 
 fn device(path: &Path) -> Option<u64> {
     path.metadata().ok().map(|found| platform::device(&found))
-}
-
-fn is_blocked_by_full_disk(node: &NodeCore) -> bool {
-    node.events.shortage() == FailureKind::DiskFull && node.view.status().full.is_some()
 }
 
 /// Publishes a measurement, and logs the start and the end of a shortage.
