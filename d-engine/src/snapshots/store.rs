@@ -22,7 +22,7 @@ pub(crate) mod volatile;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use d_engine_core::{Error, LogId, Membership, Result, SnapshotChecksum, SnapshotMetadata};
@@ -51,6 +51,7 @@ pub(crate) struct SnapshotStore {
     /// Of a node whose storage forgets everything: removed at the end.
     is_temporary: bool,
     kept_max: usize,
+    // Poisoning is ignored: the data under both locks is consistent wherever their holders could panic.
     shelf: Mutex<Shelf>,
     /// Beside the shelf, because a chunk is written under this lock.
     receiving: Mutex<Event>,
@@ -159,15 +160,6 @@ impl SnapshotStore {
         Self { dir, is_temporary, kept_max, shelf, receiving, place, is_loading, portable_demands, is_state_damaged }
     }
 
-    // Poisoned locks are used on: what is under them is consistent wherever their holders could panic.
-    fn shelf(&self) -> MutexGuard<'_, Shelf> {
-        lock(&self.shelf)
-    }
-
-    fn receiving(&self) -> MutexGuard<'_, Event> {
-        lock(&self.receiving)
-    }
-
     /// Fails if another directory has taken the path of this store or of the data directory. This may block.
     pub(crate) fn check_place(&self) -> std::io::Result<()> {
         self.place.check()
@@ -175,7 +167,7 @@ impl SnapshotStore {
 
     /// The newest snapshot of this node's state.
     pub(crate) fn newest(&self) -> Option<Arc<Record>> {
-        self.shelf().kept.last().cloned()
+        lock(&self.shelf).kept.last().cloned()
     }
 
     /// The last index in the newest snapshot, or 0.
@@ -187,7 +179,7 @@ impl SnapshotStore {
     /// as a damaged one has not been replaced: a replica that got an older one would need another right after it. A checkpoint has
     /// no such file.
     pub(crate) fn open_newest(&self) -> Result<Option<(Arc<Record>, File)>> {
-        let shelf = self.shelf();
+        let shelf = lock(&self.shelf);
         if !shelf.damaged.is_empty() {
             return Ok(None);
         }
@@ -215,7 +207,7 @@ impl SnapshotStore {
         let kept = self.kept();
         let Some((newest, spares)) = kept.split_last().filter(|(_, spares)| !spares.is_empty()) else { return Ok(()) };
         self.check(newest, &mut ())?;
-        self.shelf().kept.retain(|record| !spares.contains(record));
+        lock(&self.shelf).kept.retain(|record| !spares.contains(record));
         self.remove_old(spares.to_vec());
         Ok(())
     }
@@ -270,7 +262,7 @@ impl SnapshotStore {
         let record = Record { metadata, digest };
         self.place
             .with(&dir, |dir| files::save_index(dir, configuration.index).and_then(|()| files::save(dir, &record)))?;
-        let old = self.keep(&mut self.shelf(), &dir, Arc::new(record))?;
+        let old = self.keep(&mut lock(&self.shelf), &dir, Arc::new(record))?;
         self.remove_old(old);
         // If this fails, the next replacement or start removes it.
         let _ = self.place.remove(&self.dir.join(REPLACED));
@@ -279,13 +271,13 @@ impl SnapshotStore {
 
     /// Notes why a build has failed; `None`: it has succeeded.
     pub(crate) fn note_failure(&self, why: Option<String>) {
-        self.shelf().failure = why;
+        lock(&self.shelf).failure = why;
     }
 
     /// Why the last build has failed.
     #[cfg(feature = "server")]
     pub(crate) fn failure(&self) -> Option<String> {
-        self.shelf().failure.clone()
+        lock(&self.shelf).failure.clone()
     }
 
     /// Gives up what was being built.
@@ -348,7 +340,7 @@ impl SnapshotStore {
             return Err(Error::invalid(format!("another snapshot (at entry {at}) is still being installed")));
         }
         self.place.hold()?;
-        let mut inbound = self.receiving();
+        let mut inbound = lock(&self.receiving);
         inbound.turns += 1;
         let turn = inbound.turns;
         match &mut inbound.current {
@@ -365,7 +357,7 @@ impl SnapshotStore {
 
     /// Takes a chunk of the snapshot that is received.
     pub(crate) fn receive(&self, turn: u64, offset: u64, chunk: &[u8]) -> Result<()> {
-        let mut inbound = self.receiving();
+        let mut inbound = lock(&self.receiving);
         let Some(current) = &mut inbound.current else { return Err(Error::invalid("no snapshot is being received")) };
         let written = current.write(turn, offset, chunk);
         if matches!(&written, Err(error) if !matches!(error, Error::Invalid { .. })) {
@@ -386,12 +378,12 @@ impl SnapshotStore {
 
     /// The last chunk has arrived: verifies the file and marks it as being installed, durably.
     pub(crate) fn mark_received(&self, turn: u64) -> Result<(Arc<Record>, Receipt)> {
-        let mut inbound = self.receiving();
+        let mut inbound = lock(&self.receiving);
         let Some(current) = inbound.current.take_if(|current| current.turn == turn) else {
             return Err(Error::invalid("another sender has taken over the transfer of this snapshot"));
         };
         let record = Arc::new(current.verify(&self.place)?);
-        let mut shelf = self.shelf();
+        let mut shelf = lock(&self.shelf);
         if shelf.marked.is_some() {
             return Err(Error::invalid("another snapshot is being installed"));
         }
@@ -408,13 +400,13 @@ impl SnapshotStore {
 
     /// The snapshot that is marked as being installed, and its file.
     pub(crate) fn marked(&self) -> Option<(Arc<Record>, PathBuf)> {
-        let record = Arc::clone(&self.shelf().marked.as_ref()?.record);
+        let record = Arc::clone(&lock(&self.shelf).marked.as_ref()?.record);
         Some((record, self.dir.join(INSTALLING).join(DATA)))
     }
 
     /// Removes a received snapshot. `has_state`: this node holds its state all the same.
     pub(crate) fn discard(&self, at: LogId, has_state: bool) {
-        let mut shelf = self.shelf();
+        let mut shelf = lock(&self.shelf);
         let Some(mut marked) = shelf.marked.take_if(|marked| marked.record.at() == at) else { return };
         if let Err(error) = self.remove_installing() {
             tracing::warn!(%error, "failed to remove a snapshot that is no longer needed");
@@ -446,7 +438,7 @@ impl SnapshotStore {
 
     /// The state machine holds the marked snapshot, durably.
     pub(crate) fn installed(&self, at: LogId) {
-        let mut shelf = self.shelf();
+        let mut shelf = lock(&self.shelf);
         if let Some(marked) = shelf.marked.as_mut().filter(|marked| marked.record.at() == at) {
             marked.is_installed = true;
             marked.answer(true);
@@ -455,14 +447,14 @@ impl SnapshotStore {
 
     /// The node has ended: senders that wait for the installation of a snapshot get no answer.
     pub(crate) fn forget_receipt(&self) {
-        if let Some(marked) = &mut self.shelf().marked {
+        if let Some(marked) = &mut lock(&self.shelf).marked {
             marked.receipt = None;
         }
     }
 
     /// The log is purged up to `up_to`, durably: where that was an installation's last step but one, its mark goes.
     pub(crate) fn purged(&self, up_to: LogId) {
-        if let Some(marked) = &mut self.shelf().marked {
+        if let Some(marked) = &mut lock(&self.shelf).marked {
             marked.is_purged |= marked.is_installed && marked.record.at().index <= up_to.index;
         }
         self.settle_marked();
@@ -470,7 +462,7 @@ impl SnapshotStore {
 
     /// Clears the mark if everything it stands for is done. Returns the snapshot that is still marked.
     fn settle_marked(&self) -> Option<Arc<Record>> {
-        let mut shelf = self.shelf();
+        let mut shelf = lock(&self.shelf);
         if let Some(marked) = shelf.marked.take_if(|marked| marked.is_installed && marked.is_purged) {
             let record = Arc::clone(&marked.record);
             match self.keep(&mut shelf, &self.dir.join(INSTALLING), record) {

@@ -57,11 +57,7 @@ pub async fn save(
     let mut done = 0;
     while let Some(chunk) = source.next().await.map_err(Error::backend)? {
         done += chunk.len() as u64;
-        writer = blocking(move || {
-            writer.write(&chunk)?;
-            Ok(writer)
-        })
-        .await?;
+        writer = blocking(move || writer.write(&chunk).map(|()| writer)).await?;
         progress(done, total);
     }
     blocking(move || writer.finish()).await

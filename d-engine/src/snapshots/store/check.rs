@@ -10,11 +10,12 @@ use d_engine_kv::checkpoint;
 
 use super::files::{self, DATA};
 use super::{INSTALLING, Record, SnapshotStore};
+use crate::util::sync::lock;
 
 impl SnapshotStore {
     /// Returns the snapshots that are not known to be damaged, oldest first.
     pub(crate) fn kept(&self) -> Vec<Arc<Record>> {
-        self.shelf().kept.clone()
+        lock(&self.shelf).kept.clone()
     }
 
     /// Verifies the newest snapshot. Returns false if there is none, or if a damaged one must be replaced.
@@ -25,7 +26,7 @@ impl SnapshotStore {
                 tracing::error!(%error, "a snapshot on disk is corrupt; taking a new snapshot");
                 Ok(false)
             }
-            checked => checked.map(|()| self.shelf().damaged.is_empty()),
+            checked => checked.map(|()| lock(&self.shelf).damaged.is_empty()),
         }
     }
 
@@ -42,7 +43,7 @@ impl SnapshotStore {
             Err(damage @ Error::Corrupt { .. }) => damage,
             verified => return verified.map(drop),
         };
-        let mut shelf = self.shelf();
+        let mut shelf = lock(&self.shelf);
         // A snapshot that was replaced meanwhile has lost its files.
         let Some(place) = shelf.kept.iter().position(|kept| Arc::ptr_eq(kept, record)) else { return Ok(()) };
         let record = shelf.kept.remove(place);
@@ -57,7 +58,7 @@ impl SnapshotStore {
 
     /// Fails unless an intact snapshot includes the entries up to `purged`, and none is waiting to be replaced.
     pub(crate) fn check_covers(&self, purged: LogId) -> Result<()> {
-        let shelf = self.shelf();
+        let shelf = lock(&self.shelf);
         let newest = shelf.kept.last().map_or(0, |record| record.at().index);
         let path = match shelf.damaged.last() {
             Some(record) => self.dir_of(record.at()),

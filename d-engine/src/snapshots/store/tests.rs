@@ -39,7 +39,7 @@ fn a_single_spare_snapshot_is_removed_after_the_state_has_shrunk() {
         let store = SnapshotStore::open(dir.path(), kept_max, CLUSTER).unwrap();
         build(&store, LogId::new(1, 1), &vec![0; SHRUNK_BYTES_MIN as usize + 3]);
         build(&store, LogId::new(1, 2), b"abc");
-        assert_eq!(reopen(store).shelf().kept.len(), expected);
+        assert_eq!(reopen(store).kept().len(), expected);
     }
 }
 
@@ -50,7 +50,7 @@ fn the_newest_snapshots_are_kept_and_found_again() {
     assert!(store.newest().is_none());
     (1..=3).for_each(|index| drop(build(&store, LogId::new(1, index), b"abc")));
     let store = reopen(store);
-    let indexes: Vec<_> = store.shelf().kept.iter().map(|record| record.at().index).collect();
+    let indexes: Vec<_> = lock(&store.shelf).kept.iter().map(|record| record.at().index).collect();
     assert_eq!(indexes, [2, 3]);
     assert_eq!(store.configured_at(LogId::new(1, 3)), 2, "the entry that is its configuration");
     let (record, _) = store.open_newest().unwrap().unwrap();
@@ -93,7 +93,7 @@ fn a_transfer_begins_anew_after_the_disk_has_failed() {
     let at = LogId::new(1, 9);
     let (turn, _) = store.begin_receiving(offer(b"abcdef", at)).unwrap();
     store.receive(turn, 0, b"abc").unwrap();
-    store.receiving().current.as_mut().unwrap().file =
+    lock(&store.receiving).current.as_mut().unwrap().file =
         Steady::new(File::options().write(true).open("/dev/full").unwrap());
     assert!(store.receive(turn, 3, b"def").is_err());
     assert!(store.mark_received(turn).is_err());
