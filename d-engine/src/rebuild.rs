@@ -21,6 +21,7 @@ use d_engine_core::{
 };
 use tokio::runtime::Handle;
 
+use crate::backend::Storage;
 use crate::data_dir::machine_name;
 use crate::data_dir::restore_marker::{self, RESTORING};
 use crate::data_dir::volume::{self, STORES};
@@ -75,12 +76,8 @@ pub struct NodeStores {
 impl NodeStores {
     /// Combines a storage engine and a state machine, in the form that [`NodeBuilder`] accepts.
     pub fn new(engine: Arc<impl StorageEngine>, machine: impl SharedStateMachine) -> Self {
-        Self {
-            log: engine.log_store(),
-            meta: engine.meta_store(),
-            machine: machine.into_dyn(),
-            is_volatile: engine.is_volatile(),
-        }
+        let Storage { log, meta, is_volatile, .. } = Storage::of(&*engine);
+        Self { log, meta, machine: machine.into_dyn(), is_volatile }
     }
 
     /// Opens the stores of the new directory `dir`, and starts the state machine.

@@ -42,10 +42,7 @@ impl Expected {
         if found == 0 || found == self.cluster {
             return Ok(());
         }
-        let remedy = match &self.file {
-            Some(file) => format!("run `rm {}`", file.display()),
-            None => format!("set cluster.id to {found:032x}"),
-        };
+        let remedy = self.remedy(format!("set cluster.id to {found:032x}"));
         Err(StartupError::OtherCluster {
             why: format!(
                 "{} belongs to cluster {found:032x}, but {}. Check node.data_dir, and that the right volume is mounted. \
@@ -59,10 +56,7 @@ impl Expected {
 
     /// Explains why a node with an empty data directory is waiting.
     pub(crate) fn waiting(&self, dir: &Path) -> String {
-        let remedy = match &self.file {
-            Some(file) => format!("run `rm {}`", file.display()),
-            None => "remove cluster.id".to_owned(),
-        };
+        let remedy = self.remedy("remove cluster.id".to_owned());
         format!(
             "{} is empty, but {}, so this node waits for that cluster instead of bootstrapping one. Mount the node's \
              volume, or start the other members. To start over, or to join a restored or recovered cluster, {remedy} and \
@@ -75,6 +69,10 @@ impl Expected {
     fn claim(&self) -> String {
         let source = self.file.as_ref().map_or("cluster.id".to_owned(), |file| file.display().to_string());
         format!("{source} names cluster {:032x}", self.cluster)
+    }
+
+    fn remedy(&self, if_declared: String) -> String {
+        self.file.as_ref().map_or(if_declared, |file| format!("run `rm {}`", file.display()))
     }
 }
 

@@ -318,7 +318,8 @@ impl Survivor {
                 None => RebuildError::storage("creating the new cluster's directory")(source),
             }
         })?;
-        let (revisions, applied) = (self.revisions, self.entries_from_log());
+        let unapplied = self.last.index.saturating_sub(self.applied.index);
+        let (revisions, applied) = (self.revisions, self.salvaged().map_or(unapplied, |it| it.last - it.committed));
         let (dir, open, archive) = (self.dir.clone(), Arc::clone(&self.open), self.archive.take());
         self.retire(cluster).map_err(RebuildError::storage("marking the old directory"))?;
         let old = replacement.finish()?;
@@ -328,10 +329,6 @@ impl Survivor {
             source,
         })?;
         Ok(Recovered { cluster, at, applied, archive: archive.map(|name| old.join(name)), old, revisions })
-    }
-
-    fn entries_from_log(&self) -> u64 {
-        self.salvaged().map_or(self.last.index.saturating_sub(self.applied.index), |it| it.last - it.committed)
     }
 
     /// Builds the new directory; gives the last entry of its state.

@@ -226,15 +226,12 @@ fn fill(making: Making<'_>, mut archive: Archive, request: &Restore) -> Result<N
 
 /// Copies the archive's snapshot into the new directory's snapshot store.
 fn copy_snapshot(making: &Making<'_>, archive: &mut Archive) -> Result<(SnapshotStore, Arc<Record>, PathBuf), Error> {
-    let (at, sum, digest) = {
-        let head = archive.head();
-        (head.metadata.last_included, head.metadata.checksum, head.digest)
-    };
     let snapshots = making.snapshots()?;
     let path = snapshots.begin_build()?.join("snapshot");
     archive.extract(&path)?;
-    let record = making.keep(&snapshots, at, sum)?;
-    if record.digest != digest {
+    let head = archive.head();
+    let record = making.keep(&snapshots, head.metadata.last_included, head.metadata.checksum)?;
+    if record.digest != head.digest {
         return Err(Error::corrupt(format!("{}: the file changed after it was verified", archive.path().display())));
     }
     let (record, path) = snapshots.newest_path().unwrap_or((record, path));
