@@ -34,7 +34,7 @@ mod ports;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -109,11 +109,6 @@ struct Seat {
 }
 
 impl Cluster {
-    /// Returns a builder for a cluster of `size` nodes, with ids starting at 1.
-    pub fn builder(size: u64) -> ClusterBuilder {
-        ClusterBuilder::new(size)
-    }
-
     /// Starts a cluster of `size` nodes with file storage and the built-in key-value store, and waits until it is ready.
     ///
     /// # Errors
@@ -122,18 +117,14 @@ impl Cluster {
         Self::builder(size).start().await
     }
 
-    fn seats(&self) -> MutexGuard<'_, BTreeMap<NodeId, Seat>> {
-        lock(&self.seats)
-    }
-
     /// Returns the ids of all nodes, including stopped ones.
     pub fn ids(&self) -> Vec<NodeId> {
-        self.seats().keys().copied().collect()
+        lock(&self.seats).keys().copied().collect()
     }
 
     /// Returns the running nodes.
     pub fn nodes(&self) -> Vec<Node> {
-        self.seats().values().filter_map(|seat| seat.node.clone()).collect()
+        lock(&self.seats).values().filter_map(|seat| seat.node.clone()).collect()
     }
 
     /// Returns the node with the given id.
@@ -141,7 +132,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the node is not running.
     pub fn node(&self, id: NodeId) -> Result<Node, TestError> {
-        self.seats().get(&id).and_then(|seat| seat.node.clone()).ok_or(TestError::NotRunning { node: id })
+        lock(&self.seats).get(&id).and_then(|seat| seat.node.clone()).ok_or(TestError::NotRunning { node: id })
     }
 
     /// Returns the leader if there is one, or else any running node.
@@ -318,7 +309,7 @@ impl Cluster {
     }
 
     fn stand_up(&self, id: NodeId) -> Result<Node, TestError> {
-        let node = self.seats().get_mut(&id).and_then(|seat| seat.node.take());
+        let node = lock(&self.seats).get_mut(&id).and_then(|seat| seat.node.take());
         let node = node.ok_or(TestError::NotRunning { node: id })?;
         self.update_port(id)?;
         Ok(node)
@@ -329,7 +320,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the node is already running, does not exist or cannot start.
     pub async fn restart(&self, id: NodeId) -> Result<Node, TestError> {
-        let (joins, disk_delay) = match self.seats().get(&id) {
+        let (joins, disk_delay) = match lock(&self.seats).get(&id) {
             Some(Seat { node: None, joins, disk_delay }) => (*joins, disk_delay.clone()),
             Some(_) => return Err(TestError::Running { node: id }),
             None => return Err(TestError::NotRunning { node: id }),
@@ -344,7 +335,7 @@ impl Cluster {
             }
         };
         self.router.heal(id);
-        self.seats().entry(id).or_default().node = Some(node.clone());
+        lock(&self.seats).entry(id).or_default().node = Some(node.clone());
         self.update_port(id)?;
         Ok(node)
     }
@@ -355,7 +346,7 @@ impl Cluster {
     /// Fails if the node cannot start or is not promoted in time.
     pub async fn add(&self) -> Result<Node, TestError> {
         let id = self.ids().last().map_or(1, |last| last + 1);
-        self.seats().insert(id, Seat { joins: true, ..Seat::default() });
+        lock(&self.seats).insert(id, Seat { joins: true, ..Seat::default() });
         let node = self.restart(id).await?;
         self.until_done(Operation::AddLearner { node: id, address: address(id), promote: true }).await?;
         self.until_done(Operation::Promote { node: id }).await?;
@@ -368,7 +359,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the node does not exist or its replacement is not promoted in time.
     pub async fn wipe(&self, id: NodeId) -> Result<Node, TestError> {
-        if let Some(seat) = self.seats().get_mut(&id) {
+        if let Some(seat) = lock(&self.seats).get_mut(&id) {
             seat.joins = true;
         }
         let node = self.erase(id).await?;
@@ -402,7 +393,7 @@ impl Cluster {
         if self.node(id).is_ok() {
             self.kill(id).await?;
         }
-        self.seats().remove(&id);
+        lock(&self.seats).remove(&id);
         Ok(())
     }
 
@@ -438,7 +429,7 @@ impl Cluster {
                 status.failure.map(|why| format!(", failed: {why}")).unwrap_or_default()
             ),
         };
-        self.seats().iter().map(of).collect::<Vec<_>>().join("; ")
+        lock(&self.seats).iter().map(of).collect::<Vec<_>>().join("; ")
     }
 }
 

@@ -50,29 +50,14 @@ impl ClusterBuilder {
             true => config.join(address(1)),
             false => config.peers((1..=self.founders).map(|id| (id, address(id)))),
         };
-        let config = (self.configure)(config);
-        let mut builder = match self.stores.clone() {
-            None => Node::builder(config),
-            Some(open) => {
-                const DOING: &str = "opening the node's stores";
-                let builder = Node::builder(config);
-                let open = move || open(builder, &directory).map_err(StartupError::storage(DOING));
-                crate::error::blocking(DOING, open).await?
-            }
-        };
+        let mut builder = Node::builder((self.configure)(config));
+        if let Some(open) = self.stores.clone() {
+            const DOING: &str = "opening the node's stores";
+            let open = move || open(builder, &directory).map_err(StartupError::storage(DOING));
+            builder = crate::error::blocking(DOING, open).await?;
+        }
         builder.disk_delay = disk_delay;
         (self.add_app)(builder).in_process(router).start().await
-    }
-
-    pub(super) fn new(size: u64) -> Self {
-        Self {
-            seed: 1,
-            timeout: Duration::from_secs(60),
-            founders: size.max(1),
-            configure: Arc::new(|config| config),
-            stores: None,
-            add_app: |node| node,
-        }
     }
 
     /// Sets the seed for [`Cluster::faults`] and [`Cluster::degrade_network`]. The default is 1.
@@ -165,6 +150,18 @@ impl ClusterBuilder {
 }
 
 impl Cluster {
+    /// Returns a builder for a cluster of `size` nodes, with ids starting at 1.
+    pub fn builder(size: u64) -> ClusterBuilder {
+        ClusterBuilder {
+            seed: 1,
+            timeout: Duration::from_secs(60),
+            founders: size.max(1),
+            configure: Arc::new(|config| config),
+            stores: None,
+            add_app: |node| node,
+        }
+    }
+
     /// Waits until every running node is ready to serve requests.
     ///
     /// # Errors

@@ -5,6 +5,7 @@ use std::time::Duration;
 use d_engine_raft::NodeId;
 
 use super::Cluster;
+use crate::util::sync::lock;
 
 /// Disk faults. They affect the log and the hard state, but not the state machine or snapshots.
 impl Cluster {
@@ -12,7 +13,7 @@ impl Cluster {
     ///
     /// The delay lasts until [`heal`](Cluster::heal) or the next call for this node, even if the node restarts.
     pub fn slow_disk(&self, id: NodeId, delay: Duration) {
-        if let Some(seat) = self.seats().get(&id) {
+        if let Some(seat) = lock(&self.seats).get(&id) {
             seat.disk_delay.set(delay);
         }
     }

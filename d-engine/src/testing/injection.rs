@@ -35,22 +35,10 @@ impl Cluster {
                     self.restart(node).await?;
                 }
             }
-            FaultKind::Isolate(node) => {
-                self.isolate(node);
-                sleep(fault.lasts).await;
-            }
-            FaultKind::Mute(node) => {
-                self.router.cut(self.pairs().filter(|(from, _)| *from == node));
-                sleep(fault.lasts).await;
-            }
-            FaultKind::Deaf(node) => {
-                self.router.cut(self.pairs().filter(|(_, to)| *to == node));
-                sleep(fault.lasts).await;
-            }
-            FaultKind::Weather { loss_percent, delay_max } => {
-                self.degrade_network(loss_percent, delay_max);
-                sleep(fault.lasts).await;
-            }
+            FaultKind::Isolate(node) => self.isolate(node),
+            FaultKind::Mute(node) => self.router.cut(self.pairs().filter(|(from, _)| *from == node)),
+            FaultKind::Deaf(node) => self.router.cut(self.pairs().filter(|(_, to)| *to == node)),
+            FaultKind::Weather { loss_percent, delay_max } => self.degrade_network(loss_percent, delay_max),
             FaultKind::Snapshot(node) => {
                 if let Err(error) = self.snapshot(node).await {
                     tracing::info!(%error, "failed to take a snapshot");
@@ -64,6 +52,10 @@ impl Cluster {
             FaultKind::Wipe(node) => {
                 self.wipe(node).await?;
             }
+        }
+        if let FaultKind::Isolate(_) | FaultKind::Mute(_) | FaultKind::Deaf(_) | FaultKind::Weather { .. } = fault.kind
+        {
+            sleep(fault.lasts).await;
         }
         self.heal();
         Ok(())
