@@ -5,7 +5,6 @@ use std::marker::PhantomData;
 use std::ops::{Bound, Deref, RangeBounds};
 use std::time::{Duration, SystemTime};
 
-use bytes::Bytes;
 use d_engine_core::{Direction, KeyRange};
 
 use super::table::Schema;
@@ -31,7 +30,7 @@ impl<'a> View<'a> {
     pub fn get<K: Key + Borrow<Q>, V: Data, Q: Key + ?Sized>(&self, table: Table<K, V>, key: &Q) -> Option<V> {
         self.reads().note_table(table.schema());
         let location = table.locate(key, true);
-        self.reads().get(&location).map(|value| Table::<K, V>::value_at(&location, &value))
+        self.reads().view().get(&location).map(|value| Table::<K, V>::value_at(&location, &value))
     }
 
     /// Returns the first `limit` rows with keys in the range, in ascending order.
@@ -69,14 +68,14 @@ impl<'a> View<'a> {
     /// Returns the number that the next event will get. [Subscribe](super::Handle::subscribe) from it to receive exactly the events
     /// that follow this state.
     pub fn next_event(&self) -> u64 {
-        self.reads().next_event()
+        self.reads().view().next_event()
     }
 
     /// Returns the cluster's active version of the application, which is at most [`App::VERSION`].
     ///
     /// Until it is raised, an older build may become the leader, and must be able to read what this one writes.
     pub fn version(&self) -> u32 {
-        self.reads().version()
+        self.reads().view().version()
     }
 
     pub(super) fn rows<K: Key, V: Data>(
@@ -91,7 +90,7 @@ impl<'a> View<'a> {
         if limit == 0 || end.as_ref().is_some_and(|end| *end <= start) {
             return Vec::new();
         }
-        let rows = self.reads().range(&start, end.as_deref(), direction, limit);
+        let rows = self.reads().view().range(&start, end.as_deref(), direction, limit);
         rows.iter()
             .map(|(location, value)| (table.key_at(location), Table::<K, V>::value_at(location, value)))
             .collect()
@@ -104,7 +103,7 @@ impl<'a> View<'a> {
             return codec::encode(value);
         }
         codec::encode_exactly(value).unwrap_or_else(|why| {
-            self.reads().fail(why);
+            self.reads().view().fail(why);
             codec::encode(value)
         })
     }
@@ -203,7 +202,7 @@ impl<'a, A: App> Context<'a, A> {
 
     /// Returns the leader's time when it accepted the command, in whole milliseconds. It never decreases.
     pub fn now(&self) -> SystemTime {
-        SystemTime::UNIX_EPOCH + Duration::from_millis(self.reads().now_ms())
+        SystemTime::UNIX_EPOCH + Duration::from_millis(self.reads().view().now_ms())
     }
 
     /// Returns a pseudorandom number, which tests can reproduce. It is not suitable for secrets.
@@ -229,12 +228,7 @@ impl<'a, A> Deref for Context<'a, A> {
 
 /// The untyped reads of the state machine.
 pub(super) trait Reads {
-    fn get(&self, key: &[u8]) -> Option<Bytes>;
-    fn range(&self, start: &[u8], end: Option<&[u8]>, direction: Direction, limit: usize) -> Vec<(Bytes, Bytes)>;
-    fn version(&self) -> u32;
-    fn now_ms(&self) -> u64;
-    fn next_event(&self) -> u64;
-    fn fail(&self, why: String);
+    fn view(&self) -> &d_engine_kv::app::View<'_>;
     fn note_table(&self, _schema: Schema) {}
 }
 

@@ -3,7 +3,6 @@
 use std::marker::PhantomData;
 
 use bytes::Bytes;
-use d_engine_core::Direction;
 use d_engine_kv::app::{self as untyped, Failure, Handler};
 
 use super::context::{Reads, Writes};
@@ -65,45 +64,17 @@ impl<A: App> Handler for Typed<A> {
     }
 }
 
-/// Implements [`Reads`] for a type that is or dereferences to the state machine's view.
-macro_rules! reads_through_view {
-    ($reader:ty) => {
-        impl Reads for $reader {
-            fn get(&self, key: &[u8]) -> Option<Bytes> {
-                untyped::View::get(self, key)
-            }
-
-            fn range(
-                &self,
-                start: &[u8],
-                end: Option<&[u8]>,
-                direction: Direction,
-                limit: usize,
-            ) -> Vec<(Bytes, Bytes)> {
-                untyped::View::range(self, start, end, direction, limit)
-            }
-
-            fn version(&self) -> u32 {
-                untyped::View::version(self)
-            }
-
-            fn now_ms(&self) -> u64 {
-                untyped::View::now_ms(self)
-            }
-
-            fn next_event(&self) -> u64 {
-                untyped::View::next_event(self)
-            }
-
-            fn fail(&self, why: String) {
-                untyped::View::fail(self, why);
-            }
-        }
-    };
+impl Reads for untyped::View<'_> {
+    fn view(&self) -> &untyped::View<'_> {
+        self
+    }
 }
 
-reads_through_view!(untyped::View<'_>);
-reads_through_view!(untyped::Context<'_>);
+impl Reads for untyped::Context<'_> {
+    fn view(&self) -> &untyped::View<'_> {
+        self
+    }
+}
 
 impl Writes for untyped::Context<'_> {
     fn put(&mut self, key: &[u8], value: Vec<u8>) {

@@ -6,7 +6,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use d_engine_core::Direction;
 use d_engine_core::sync::lock;
 use d_engine_kv::app::{self as untyped, Failure, Handler};
 use rmpv::Value;
@@ -78,11 +77,7 @@ pub(super) fn first_difference(one: &Trace, other: &Trace) -> Option<Difference>
     (0..runs.0.len().max(runs.1.len())).find_map(|command| {
         let (one, other) = (runs.0.get(command).unwrap_or(&nothing), runs.1.get(command).unwrap_or(&nothing));
         let target = one.keys().chain(other.keys()).filter(|target| one.get(target) != other.get(target)).min()?;
-        Some(Difference {
-            step,
-            target: target.clone(),
-            values: [one.get(target).cloned(), other.get(target).cloned()],
-        })
+        Some(Difference { step, target: target.clone(), values: [one, other].map(|run| run.get(target).cloned()) })
     })
 }
 
@@ -166,28 +161,8 @@ struct Observer<'a> {
 }
 
 impl Reads for Observer<'_> {
-    fn get(&self, key: &[u8]) -> Option<Bytes> {
-        self.inner.get(key)
-    }
-
-    fn range(&self, start: &[u8], end: Option<&[u8]>, direction: Direction, limit: usize) -> Vec<(Bytes, Bytes)> {
-        self.inner.range(start, end, direction, limit)
-    }
-
-    fn version(&self) -> u32 {
-        self.inner.version()
-    }
-
-    fn now_ms(&self) -> u64 {
-        self.inner.now_ms()
-    }
-
-    fn next_event(&self) -> u64 {
-        self.inner.next_event()
-    }
-
-    fn fail(&self, why: String) {
-        self.inner.fail(why);
+    fn view(&self) -> &untyped::View<'_> {
+        self.inner.view()
     }
 
     fn note_table(&self, schema: Schema) {
