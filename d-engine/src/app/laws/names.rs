@@ -24,16 +24,13 @@ impl Names<'_> {
         self.parent = name;
         self
     }
-
-    fn reborrow(&mut self) -> Names<'_> {
-        Names { found: self.found, parent: self.parent }
-    }
 }
 
-macro_rules! scalars {
-    ($($method:ident($($type:ty)?)),*) => {$(
-        fn $method(self $(, _: $type)?) -> Result<(), Error> {
-            Ok(())
+/// Methods that record no name.
+macro_rules! unnamed {
+    ($this:ident => $result:expr, $output:ty: $($method:ident($($type:ty),*)),*) => {$(
+        fn $method($this $(, _: $type)*) -> Result<$output, Error> {
+            Ok($result)
         }
     )*};
 }
@@ -51,7 +48,12 @@ impl ser::Serializer for Names<'_> {
     type SerializeStruct = Self;
     type SerializeStructVariant = Self;
 
-    scalars! {
+    unnamed! { self => self, Self:
+        serialize_seq(Option<usize>), serialize_map(Option<usize>), serialize_tuple(usize),
+        serialize_tuple_struct(Name, usize), serialize_struct(Name, usize)
+    }
+
+    unnamed! { self => (), ():
         serialize_i8(i8), serialize_i16(i16), serialize_i32(i32), serialize_i64(i64), serialize_i128(i128),
         serialize_u8(u8), serialize_u16(u16), serialize_u32(u32), serialize_u64(u64), serialize_u128(u128),
         serialize_bool(bool), serialize_f32(f32), serialize_f64(f64), serialize_char(char), serialize_str(&str),
@@ -88,26 +90,6 @@ impl ser::Serializer for Names<'_> {
         Ok(self.enter(variant))
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Result<Self, Error> {
-        Ok(self)
-    }
-
-    fn serialize_tuple(self, _: usize) -> Result<Self, Error> {
-        Ok(self)
-    }
-
-    fn serialize_tuple_struct(self, _: Name, _: usize) -> Result<Self, Error> {
-        Ok(self)
-    }
-
-    fn serialize_map(self, _: Option<usize>) -> Result<Self, Error> {
-        Ok(self)
-    }
-
-    fn serialize_struct(self, _: Name, _: usize) -> Result<Self, Error> {
-        Ok(self)
-    }
-
     fn is_human_readable(&self) -> bool {
         false
     }
@@ -120,7 +102,7 @@ macro_rules! compound {
             type Error = Error;
 
             $(fn $method<T: Serialize + ?Sized>(&mut self, $($field: Name,)? value: &T) -> Result<(), Error> {
-                value.serialize(self.reborrow()$(.enter($field))?)
+                value.serialize(Names { found: self.found, parent: self.parent }$(.enter($field))?)
             })*
 
             fn end(self) -> Result<(), Error> {
