@@ -47,7 +47,7 @@ impl<A: App> Laws<A> {
     pub fn recorded_versions_are_compatible(&self, directory: impl AsRef<Path>) -> Result<(), Violation> {
         let directory = directory.as_ref();
         for version in A::OLDEST_VERSION..=A::VERSION {
-            let log = path::<A>(directory, version, "bin");
+            let [log, retired] = ["bin", "retired"].map(|extension| path::<A>(directory, version, extension));
             if log.exists() {
                 formats::check_key_types(&self.schemas()?, &path::<A>(directory, version, "tables"))?;
                 match A::RUNS_ON_LEADER {
@@ -60,17 +60,13 @@ impl<A: App> Laws<A> {
                 return Err(
                     format!("{log} is missing; run `APP_LAWS_RECORD=1 cargo test`, and commit the recording").into()
                 );
-            } else {
-                let retired = path::<A>(directory, version, "retired");
-                if !retired.exists() {
-                    return Err(format!(
-                        "{} is missing, so version {version} cannot be checked; record it with that version's code, or create \
-                         the empty file {} if no cluster runs that version or replays its log",
-                        log.display(),
-                        retired.display()
-                    )
-                    .into());
-                }
+            } else if !retired.exists() {
+                let (log, retired) = (log.display(), retired.display());
+                return Err(format!(
+                    "{log} is missing, so version {version} cannot be checked; record it with that version's code, or \
+                     create the empty file {retired} if no cluster runs that version or replays its log"
+                )
+                .into());
             }
         }
         Ok(())
@@ -90,11 +86,11 @@ impl<A: App> Laws<A> {
                 .for_each(|value| keys(&parse(value), &mut fields));
             fields
         });
+        let has_both = !difference.values.contains(&None);
         let change = match (now.difference(&before).next(), before.difference(&now).next()) {
-            _ if difference.values.contains(&None) => "the behaviour has changed".to_owned(),
-            (Some(field), _) => format!("the field `{field}` is new"),
-            (None, Some(field)) => format!("the field `{field}` is gone"),
-            (None, None) => "the behaviour has changed".to_owned(),
+            (Some(field), _) if has_both => format!("the field `{field}` is new"),
+            (None, Some(field)) if has_both => format!("the field `{field}` is gone"),
+            _ => "the behaviour has changed".to_owned(),
         };
         let ([before, now], action) = (difference.shown(), &log[difference.step].action);
         Err(format!(
