@@ -13,7 +13,7 @@ use crate::damage::{Damage, Journal, Marker, Method, is_damage, unless_panic};
 use crate::data_dir::quarantine::has_room;
 use crate::error::{StartupStep, blocking};
 use crate::open::Parts;
-use crate::snapshots::store::check::{newest_bytes, stored};
+use crate::snapshots::store::check::stored;
 use crate::{NodeConfig, StartupError};
 
 /// What a start finds in the stores that a marker concerns.
@@ -36,7 +36,7 @@ impl Repair<'_> {
         }
         let reason = if finding == Finding::Readable && !self.marker.recurs(dir) {
             "the damage is no longer found".to_owned()
-        } else if damage == Damage::State && !self.has_room().await? {
+        } else if damage == Damage::State && !self.on_disk(|dir, _| Ok(has_room(dir))).await? {
             "the disk has no room for a second copy of the data".to_owned()
         } else {
             // A checkpoint shares the damaged files, so a usable state makes way only for a peer's snapshot.
@@ -64,11 +64,6 @@ impl Repair<'_> {
             true => Ok(()),
             false => Err(self.pending("no other member has a suitable snapshot")),
         }
-    }
-
-    /// A rebuild that runs out of space has already set the old state aside.
-    async fn has_room(&self) -> Result<bool, StartupError> {
-        self.on_disk(|dir, _| Ok(has_room(dir, newest_bytes(&dir.join("snapshots"))))).await
     }
 
     /// Scrubs the stores that `damage` concerns.

@@ -14,7 +14,6 @@ use crate::data_dir::quarantine::{check_limit, has_room};
 use crate::event_loop::EventLoop;
 use crate::node_core::NodeCore;
 use crate::node_core::tasks::checks;
-use crate::snapshots::store::check::newest_bytes;
 use crate::util::threads::spawn_blocking;
 use crate::view::View;
 
@@ -100,8 +99,7 @@ fn local_obstacle(core: &NodeCore, damage: Damage, why: &str) -> Option<String> 
     if check_limit(&core.config, &Marker::found(dir, damage, why)).is_err() {
         return Some("it has reached repair.max_per_hour".to_owned());
     }
-    let snapshot_bytes = newest_bytes(&dir.join("snapshots"));
-    (core.view.status().full.is_some() || !has_room(dir, snapshot_bytes))
+    (core.view.status().full.is_some() || !has_room(dir))
         .then(|| format!("the disk has no room for a second copy of the data. {}", space_advice(dir)))
 }
 
