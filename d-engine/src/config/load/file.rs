@@ -184,11 +184,7 @@ fn start_of(error: &Error) -> usize {
 
 /// The beginning of the character that holds this byte. Where a statement was blanked, a place may lie within a character.
 fn character_at(text: &str, at: usize) -> usize {
-    let mut start = at.min(text.len());
-    while !text.is_char_boundary(start) {
-        start -= 1;
-    }
-    start
+    (0..=at.min(text.len())).rfind(|start| text.is_char_boundary(*start)).unwrap_or(0)
 }
 
 /// The line that holds this byte, without its end.

@@ -7,6 +7,7 @@ use std::ops::Range;
 const QUOTES: &str = "“”„‟‘’‚‛«»″′´`";
 /// Characters that are not seen; spaces of other widths are found by being spaces.
 const INVISIBLE: &str = "\u{200b}\u{200c}\u{200d}\u{2060}\u{feff}";
+const WRONG_COMMENT: &str = "has a comment that does not start with #";
 
 /// What is wrong with a statement, and where in it.
 pub(super) fn find(statement: &str) -> Option<(String, Range<usize>)> {
@@ -58,21 +59,17 @@ fn of_value(value: &str, statement: &str) -> Option<String> {
                 "contains a backslash, which starts an escape sequence in double quotes; use single quotes \
                      instead: '{text}'"
             )),
-            Some((_, after)) if after.trim_start().starts_with([';', '/']) => Some(of_comment()),
+            Some((_, after)) if after.trim_start().starts_with([';', '/']) => Some(WRONG_COMMENT.to_owned()),
             Some(_) => None,
         },
         Some(_) => of_bare_value(value.split('#').next().unwrap_or_default().trim()),
     }
 }
 
-fn of_comment() -> String {
-    "has a comment that does not start with #".to_owned()
-}
-
 /// A value without quotes.
 fn of_bare_value(value: &str) -> Option<String> {
     if value.contains(" ;") || value.contains(" //") {
-        return Some(of_comment());
+        return Some(WRONG_COMMENT.to_owned());
     }
     if value.contains('=') {
         return Some("is on the same line as another key; put each key on its own line".to_owned());
