@@ -130,7 +130,11 @@ impl Loader {
     ) -> Self {
         let mut loader = Self::default();
         if let Some(path) = path {
-            loader.read_file(path);
+            let name = path.display().to_string();
+            match std::fs::read(path) {
+                Ok(bytes) => loader.read_text(&name, bytes),
+                Err(error) => loader.problems.push(ConfigProblem::new("", format!("cannot read {name}: {error}"))),
+            }
         }
         for (variable, value) in environment {
             if let Some(name) = variable.strip_prefix(ENVIRONMENT_PREFIX) {
@@ -142,14 +146,6 @@ impl Loader {
             loader.set(&key, &Value::Text(value), Place::Override);
         }
         loader
-    }
-
-    fn read_file(&mut self, path: &Path) {
-        let name = path.display().to_string();
-        match std::fs::read(path) {
-            Ok(bytes) => self.read_text(&name, bytes),
-            Err(error) => self.problems.push(ConfigProblem::new("", format!("cannot read {name}: {error}"))),
-        }
     }
 
     fn read_text(&mut self, path: &str, bytes: Vec<u8>) {
