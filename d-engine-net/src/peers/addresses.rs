@@ -37,6 +37,12 @@ impl Addresses {
         self.configured.get(&node).map(|wanted| wanted.incarnation).filter(|incarnation| *incarnation != 0)
     }
 
+    /// Whether `address` is the first one that is configured for `node`.
+    pub(super) fn is_configured(&self, node: u64, address: &str) -> bool {
+        let first = self.configured.get(&node).and_then(|wanted| wanted.addresses.first());
+        first.is_some_and(|first| first.eq_ignore_ascii_case(host_and_port(address)))
+    }
+
     /// Remembers the address in a peer's Hello, and says whether anything about it is new.
     pub(super) fn announce(&mut self, hello: &Hello) -> bool {
         let Hello { node, incarnation, is_advertised, .. } = *hello;

@@ -242,6 +242,23 @@ async fn a_second_data_directory_with_the_same_id_is_refused_while_the_first_is_
 }
 
 #[tokio::test]
+async fn a_founder_takes_its_id_from_the_member_of_another_cluster() {
+    let (one, address) = (Node::start(Hello { cluster: 0, ..facts(1) }).await, dead_address());
+    one.server.peers.set_addresses(vec![(2, address.clone())]);
+    let mut stranger = Node::start(Hello { incarnation: 77, ..facts(2) }).await;
+    stranger.knows(1, &one);
+    stranger.connected().await;
+
+    let mut founder = Node::start_at(&address, Hello { cluster: 0, address: address.clone(), ..facts(2) }).await;
+    founder.knows(1, &one);
+    founder.connected().await;
+    while !stranger.unreachable().await.contains("two nodes claim the id 2") {}
+    for node in [one, founder, stranger] {
+        node.server.stop().await;
+    }
+}
+
+#[tokio::test]
 async fn the_data_directory_in_the_membership_takes_the_id_from_a_superseded_one() {
     let mut one = Node::start(facts(1)).await;
     let mut old = Node::start(Hello { incarnation: 77, ..facts(2) }).await;

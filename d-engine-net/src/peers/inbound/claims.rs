@@ -1,7 +1,7 @@
 //! Decides which connection speaks for a node id.
 //!
-//! Between two data directories, the one in the newest membership wins. Between two processes with one data directory, [`rivals`]
-//! decides.
+//! Between two data directories, the one in the newest membership wins, or, before this node has a cluster, the one at the configured
+//! address. Between two processes with one data directory, [`rivals`] decides.
 //!
 //! [`rivals`]: super::rivals
 
@@ -79,6 +79,8 @@ impl Claims {
         let rank = |incarnation, index| (if index > known { index } else { 0 }, member == Some(incarnation));
         let outranks =
             |held: &Holder| rank(incarnation, wire.membership_index) > rank(held.incarnation, held.membership_index);
+        let has_cluster = peers.hello.borrow().cluster != 0;
+        let is_founder = |address: &str| !has_cluster && lock(&peers.addresses).is_configured(node, address);
         let mut of_node = lock(&peers.claims.of_node);
         // Checked under the lock, so that a withdrawal either refuses this connection or ousts it.
         if let Some(why) = peers.withdrawal.reason() {
@@ -91,6 +93,12 @@ impl Claims {
             None => {}
             Some(held) if held.incarnation != incarnation && outranks(held) => {
                 held.oust(Some(superseded(node, held.incarnation, incarnation)));
+            }
+            // The members of another cluster may still be calling this IP address, and must not keep the founders apart.
+            Some(held)
+                if held.incarnation != incarnation && is_founder(&hello.address) && !is_founder(&held.address) =>
+            {
+                held.oust(None)
             }
             Some(held) if held.incarnation != incarnation => {
                 return Err(Refused::because(format!(
