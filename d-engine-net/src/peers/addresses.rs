@@ -43,6 +43,13 @@ impl Addresses {
         first.is_some_and(|first| first.eq_ignore_ascii_case(host_and_port(address)))
     }
 
+    /// Adds an address of a configured peer, until the next [`configure`](Self::configure). Returns whether it is new.
+    pub(super) fn add(&mut self, node: u64, address: &str) -> bool {
+        let address = host_and_port(address).to_owned();
+        let lacking = self.configured.get_mut(&node).filter(|wanted| !wanted.addresses.contains(&address));
+        lacking.map(|wanted| wanted.addresses.push(address)).is_some()
+    }
+
     /// Remembers the address in a peer's Hello, and says whether anything about it is new.
     pub(super) fn announce(&mut self, hello: &Hello) -> bool {
         let Hello { node, incarnation, is_advertised, .. } = *hello;

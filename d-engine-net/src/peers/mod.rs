@@ -267,6 +267,14 @@ impl Peers {
         self.shared.dial();
     }
 
+    /// Also dials a listed peer at `address`, until the members are set again.
+    #[doc(hidden)]
+    pub fn add_address(&self, node: u64, address: &str) {
+        if lock(&self.shared.addresses).add(node, address) {
+            self.shared.dial();
+        }
+    }
+
     /// Returns the Hellos of the members of other clusters that have asked for this node in the last few seconds.
     #[doc(hidden)]
     pub fn foreign_callers(&self) -> Vec<Hello> {

@@ -49,6 +49,9 @@ pub(crate) trait Transport: Send + Sync {
     /// Says who the members are and where; an empty list changes nothing.
     fn set_members(&self, _members: &[(NodeId, String)]) {}
 
+    /// Also dials a member at `address`, until the members change.
+    fn add_address(&self, _node: NodeId, _address: &str) {}
+
     /// Whether all peers run in this process, and therefore have this node's feature level.
     fn is_in_process(&self) -> bool {
         false

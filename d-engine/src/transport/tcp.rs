@@ -149,6 +149,10 @@ impl Transport for Tcp {
         self.peers.set_members(others.map(peer).collect());
     }
 
+    fn add_address(&self, node: NodeId, address: &str) {
+        self.peers.add_address(node, address);
+    }
+
     fn withdraw(&self, why: Option<&str>) {
         self.peers.withdraw(why);
     }

@@ -76,6 +76,21 @@ async fn members_keep_their_ids_when_they_switch_to_seeds_and_all_addresses_chan
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_has_joined_finds_the_leader_after_all_addresses_change() {
+    let places = OverTcp::new(8);
+    for shift in [0, 4] {
+        let at = |id| config(&places, id + shift, &[]).data_dir(places.directory(id)).id(id);
+        let peers = [1, 2, 3].map(|id| (id, places.address(id + shift)));
+        let mut nodes = join_all([1, 2, 3].map(|id| start(at(id).peers(peers)))).await;
+        eventually(|| nodes[0].put("k", "v")).await;
+        let follower = nodes.iter().find(|node| !node.is_leader()).unwrap().id();
+        nodes.push(start(at(4).join(places.address(follower + shift))).await);
+        join_all(nodes.iter().map(votes_with_the_data)).await;
+        shut_down(nodes).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_emptied_seed_and_a_later_member_with_a_damaged_log_rejoin_under_their_ids() {
     let places = OverTcp::new(3);
     let mut nodes = numbered(&places).await;

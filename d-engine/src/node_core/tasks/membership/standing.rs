@@ -78,6 +78,10 @@ impl Task {
                     pause = Duration::ZERO;
                     continue;
                 }
+                // If both this node and the leader have moved, neither has the other's address.
+                if let Some(leader) = seen.leader_of(status.identity.cluster).filter(|_| status.leader.is_none()) {
+                    node.transport.add_address(leader.status().node, &leader.address);
+                }
                 while self.step(&node, &mut seen, &mut memory, started.elapsed()).await {}
                 let eager = Duration::from_millis(config.raft.election_timeout_min_ms / 2);
                 pause = INTERVAL_MAX.min(if is_member { node.silence_max() } else { eager });
