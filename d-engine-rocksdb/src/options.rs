@@ -33,12 +33,14 @@ impl Default for RocksKvOptions {
     }
 }
 
-/// What both have in common.
+/// The options that the log and the data share.
 fn common(may_make: bool) -> Options {
     let mut options = Options::default();
     options.create_if_missing(may_make);
     options.set_paranoid_checks(true);
     options.set_max_open_files(OPEN_FILES_MAX);
+    // By default an open starts 15 threads, and aborts the process if a memory limit leaves no room for their stacks.
+    options.set_max_file_opening_threads(1);
     options.set_max_background_jobs(2);
     options.set_write_buffer_size(WRITE_BUFFER);
     options.set_compression_type(DBCompressionType::Lz4);
