@@ -25,6 +25,7 @@ mod pages;
 mod recent;
 mod store;
 mod tree;
+mod writeback;
 
 pub use store::RedbKvStore;
 use tree::Settings;

@@ -10,13 +10,13 @@ use std::sync::{Arc, Mutex};
 
 use d_engine_core::{Bytes, Direction, Error, KeyRange, KvStore, KvView, Result, Scrubber, WriteBatch, scrub_pairs};
 use redb::StorageBackend;
-use redb::backends::FileBackend;
 
 use crate::commits::{Commits, Writer};
 use crate::directory::Directory;
 use crate::layers::View;
 use crate::pages::Scrubbed;
 use crate::tree::{Pair, Settings, Tree};
+use crate::writeback::PacedFile;
 use crate::{recent, unpoisoned};
 
 /// The cache of a replacement while it is written. The store that it replaces still has its own.
@@ -42,7 +42,7 @@ impl RedbKvStore {
     pub(crate) fn open_with(dir: &Path, settings: Settings) -> Result<Self> {
         let directory = Directory::open(dir)?;
         let tree = match directory.store()? {
-            Some(file) => Tree::open(Arc::new(FileBackend::new(file)), directory.store_path(), settings)?,
+            Some(file) => Tree::open(PacedFile::wrap(file), directory.store_path(), settings)?,
             // redb cannot open a file whose creation was interrupted, so the first file is also written under another name.
             None => replace_file(&directory, settings, &mut std::iter::empty())?,
         };
@@ -191,7 +191,7 @@ fn replace_file(
     sorted: &mut dyn Iterator<Item = Result<Pair>>,
 ) -> Result<Tree> {
     let mut replace = || {
-        let file: Arc<dyn StorageBackend> = Arc::new(FileBackend::new(directory.create_replacement()?));
+        let file: Arc<dyn StorageBackend> = PacedFile::wrap(directory.create_replacement()?);
         fill(directory, Arc::clone(&file), recent::bytes_max(settings.cache_bytes), sorted)?;
         let tree = Tree::open(file, directory.store_path(), settings)?;
         directory.install_replacement().map(|()| tree)

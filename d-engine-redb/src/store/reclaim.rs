@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use d_engine_core::{Bytes, Direction, Error, KeyRange, KvStore, Result};
 use redb::StorageBackend;
-use redb::backends::FileBackend;
 
 use super::{REPLACEMENT_CACHE_BYTES, RedbKvStore, abandon};
 use crate::changed::Changed;
 use crate::commits::Writer;
 use crate::pages::PAGE;
 use crate::tree::{Settings, Tree};
+use crate::writeback::PacedFile;
 
 /// A file is copied if it exceeds twice the live data by this much. A new file can be twice as large, because redb rounds pages up.
 const WASTE_BYTES_MIN: u64 = 16 << 20;
@@ -56,7 +56,7 @@ pub(super) fn run(store: &RedbKvStore, live_bytes: u64, must_stop: &dyn Fn() -> 
 /// Renames a complete copy to the store's file, and returns it with the lock that keeps it current. Returns `None` if it was stopped.
 fn replace<'a>(store: &'a RedbKvStore, must_stop: &dyn Fn() -> bool) -> Result<Option<(Writer<'a>, Tree)>> {
     let directory = &store.commits.directory;
-    let file: Arc<dyn StorageBackend> = Arc::new(FileBackend::new(directory.create_replacement()?));
+    let file: Arc<dyn StorageBackend> = PacedFile::wrap(directory.create_replacement()?);
     if !copy_all(store, Arc::clone(&file), must_stop)? {
         return Ok(None);
     }
