@@ -21,13 +21,14 @@ use d_engine_harness::processes::{LocalCluster, log_tails};
 use serde::Serialize;
 use three_nodes::Result;
 
-use crate::processes::{Binary, STEP_TIMEOUT, cpu_time, settle};
+use crate::processes::{Binary, cpu_time, settle};
 use crate::repeat::{Completed, Until};
 use results::{Column, Results};
 use system::{Kind, System};
 
 const CLIENTS: usize = 100;
 const VALUE_BYTES: usize = 256;
+const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Args)]
 pub(crate) struct Backends {
@@ -211,6 +212,10 @@ impl Measured {
 }
 
 async fn wait_until_idle(nodes: &LocalCluster) -> Result<()> {
-    let is_idle = settle(&Vec::from_iter(nodes.pids().into_values()), STEP_TIMEOUT).await?;
-    if is_idle { Ok(()) } else { Err(format!("the nodes are still busy after {} s", STEP_TIMEOUT.as_secs()).into()) }
+    let is_idle = settle(&Vec::from_iter(nodes.pids().into_values()), BACKGROUND_TIMEOUT).await?;
+    if is_idle {
+        Ok(())
+    } else {
+        Err(format!("the nodes are still busy after {} s", BACKGROUND_TIMEOUT.as_secs()).into())
+    }
 }

@@ -11,14 +11,13 @@ use tokio::time::{interval, sleep, timeout};
 
 use super::client::EtcdClient;
 use super::results::{Column, Ratio};
-use super::{CLIENTS, Measured, Sizes, VALUE_BYTES, wait_until_idle};
+use super::{BACKGROUND_TIMEOUT, CLIENTS, Measured, Sizes, VALUE_BYTES, wait_until_idle};
 use crate::repeat::{Until, pick, repeat};
 use crate::report::mib;
 
 const PAGE_KEYS: u64 = 500;
 /// 200 puts per second.
 const PUT_INTERVAL: Duration = Duration::from_millis(5);
-const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Each step connects again, in case the previous one has caused an election.
 pub(super) async fn measure(mut servers: Servers, sizes: &Sizes, column: &mut Column<'_>) -> Result<()> {
