@@ -90,6 +90,12 @@ impl Tcp {
         }
     }
 
+    /// Forwarded requests name no cluster, so they go only to an address at which the handshake has verified the leader. Another
+    /// cluster may have taken over the address in the membership, and would execute them.
+    fn verified(&self, leader: NodeId) -> Option<Connection> {
+        self.connection_to(leader).filter(|it| self.peers.reached_at(leader).is_some_and(|at| at == it.address()))
+    }
+
     async fn status_on(&self, connection: &Connection) -> Result<NodeStatus, String> {
         connection.status(self.connector.status_deadline()).await.map_err(cause)
     }
@@ -203,16 +209,16 @@ impl Transport for Tcp {
     }
 
     async fn propose(&self, leader: NodeId, command: Bytes, deadline: Instant) -> Result<Attempt<Reply>> {
-        let Some(connection) = self.connection_to(leader) else { return Ok(Attempt::NotLeader) };
+        let Some(connection) = self.verified(leader) else { return Ok(Attempt::NotLeader) };
         attempt(unless_deposed(&self.view, leader, connection.propose(command, true, deadline)).await)
     }
 
     async fn read(&self, leader: NodeId, query: Bytes, deadline: Instant) -> Option<Reply> {
-        self.connection_to(leader)?.read(query, ReadMode::Linearizable, deadline).await.ok()
+        self.verified(leader)?.read(query, ReadMode::Linearizable, deadline).await.ok()
     }
 
     async fn operate(&self, leader: NodeId, operation: &Operation, deadline: Instant) -> Result<Attempt<Operated>> {
-        let Some(connection) = self.connection_to(leader) else { return Ok(Attempt::NotLeader) };
+        let Some(connection) = self.verified(leader) else { return Ok(Attempt::NotLeader) };
         attempt(unless_deposed(&self.view, leader, connection.operate(operation.clone(), true, deadline)).await)
     }
 
@@ -243,7 +249,7 @@ impl Transport for Tcp {
 
     async fn watch(&self, members: Vec<Member>, watch: &KvWatch, timeout: Duration) -> Vec<Result<WatchStream>> {
         let options = ClientOptions::default().timeout(timeout).without_session();
-        let addresses = members.into_iter().map(|member| member.address);
+        let addresses = members.into_iter().filter_map(|member| self.peers.reached_at(member.node));
         match self.connector.client(addresses.collect(), options) {
             Ok(client) => vec![client.watch_stream(watch.clone()).await],
             Err(_) => Vec::new(),

@@ -91,6 +91,28 @@ async fn a_member_that_has_joined_finds_the_leader_after_all_addresses_change() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_follower_forwards_nothing_to_another_cluster_at_its_leaders_address() {
+    let places = OverTcp::new(4);
+    let peers = [1, 2, 3].map(|id| (id, places.address(id)));
+    let slow = |id| config(&places, id, &[]).id(id).peers(peers).election_timeout_ms(2_000, 3_000);
+    let mut nodes = join_all([1, 2, 3].map(|id| start(slow(id)))).await;
+    eventually(|| nodes[0].put("k", "v")).await;
+    join_all(nodes.iter().map(votes_with_the_data)).await;
+    // A node that is dropped does not hand over.
+    let leader = nodes.remove(nodes.iter().position(Node::is_leader).unwrap()).id();
+    until("the address is free", || std::net::TcpListener::bind(places.address(leader)).is_ok()).await;
+    let mut other = config(&places, leader, &[]).id(9).data_dir(places.directory(4));
+    other.cluster.new = true;
+    let neighbour = ready(builder(other)).await;
+
+    eventually(|| nodes[0].put("later", "v")).await;
+    assert_eq!(neighbour.get("later").await.unwrap().value, None);
+    assert_eq!(eventually(|| nodes[1].get("later")).await.value.unwrap(), "v");
+    nodes.push(neighbour);
+    shut_down(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_emptied_seed_and_a_later_member_with_a_damaged_log_rejoin_under_their_ids() {
     let places = OverTcp::new(3);
     let mut nodes = numbered(&places).await;
