@@ -59,9 +59,16 @@ async fn live_through(fault: Fault, has_views: bool) {
     server.inject(fault, seed);
     life.send_requests().await;
     life.stop(3).await;
+    let missed = cluster.nodes().iter().map(|node| node.status().last).max().unwrap() + 1;
     life.send_requests().await;
     for id in [1, 2] {
-        life.insist(async |_| cluster.snapshot(id).await).await;
+        // Node 3 must need a snapshot, although the fault may hit a purge.
+        let purge = async |node: Node| -> Result<(), Box<dyn std::error::Error>> {
+            node.put("filler", "x").await?;
+            cluster.snapshot(id).await?;
+            if cluster.node(id)?.status().purged >= missed { Ok(()) } else { Err("the log is not purged".into()) }
+        };
+        life.insist(purge).await;
     }
     server.inject(fault, seed + 1);
     life.down = None;
