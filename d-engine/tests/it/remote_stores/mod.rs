@@ -62,11 +62,17 @@ async fn live_through(fault: Fault, has_views: bool) {
     let missed = cluster.nodes().iter().map(|node| node.status().last).max().unwrap() + 1;
     life.send_requests().await;
     for id in [1, 2] {
-        // Node 3 must need a snapshot, although the fault may hit a purge.
+        life.insist(async |_| cluster.snapshot(id).await).await;
+    }
+    // Node 3 must need a snapshot. The first purge gets the fault, and a restart undoes it.
+    for id in [1, 2] {
         let purge = async |node: Node| -> Result<(), Box<dyn std::error::Error>> {
-            node.put("filler", "x").await?;
+            let has_faulted = server.state().faulted.contains("log.purge");
             cluster.snapshot(id).await?;
-            if cluster.node(id)?.status().purged >= missed { Ok(()) } else { Err("the log is not purged".into()) }
+            let is_purged = cluster.node(id)?.status().purged >= missed;
+            // This needs the logs of both nodes, so it fails if one of them has.
+            node.put("filler", "x").await?;
+            if has_faulted && is_purged { Ok(()) } else { Err("the log is not purged".into()) }
         };
         life.insist(purge).await;
     }
