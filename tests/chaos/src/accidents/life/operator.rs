@@ -1,5 +1,6 @@
 //! Waits for the cluster after each step, does what its nodes advise, and checks the rules.
 
+use std::collections::HashSet;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
@@ -148,7 +149,8 @@ pub(super) fn check(world: &mut World) -> Checked {
     for host in world.members.clone() {
         eventually(world, Rule::Keep, WRITE_LOST, |world| {
             let found = read(world, host)?;
-            let lost = expected.iter().find(|key| !found.contains(&value_of(key)));
+            let values: HashSet<&str> = found.lines().filter_map(|line| Some(&line[line.find('~')?..])).collect();
+            let lost = expected.iter().find(|key| !values.contains(&*value_of(key)));
             require(lost.is_none(), format!("host {host} lacks {lost:?}"))
         })?;
     }
