@@ -1,8 +1,7 @@
 //! The Maintenance service.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::sync::Arc;
 
 use d_engine::command::{AccessNeed, KeySpan, KvRange};
@@ -19,7 +18,7 @@ use crate::backend::{Backend, CLUSTER_VERSION, Call, Messages, Result, VERSION, 
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::mvccpb::KeyValue;
-use crate::snapshot_file::Writer;
+use crate::snapshot_file::{Contents, Writer};
 
 /// Bytes of a snapshot in one response.
 const CHUNK_BYTES: u64 = 256 << 10;
@@ -154,29 +153,28 @@ pub(crate) fn snapshot(
     _: Messages<pb::SnapshotRequest>,
 ) -> Messages<Extended<pb::SnapshotResponse, SnapshotAdditions>> {
     let chunks = async move {
-        let ((file, len), scratch, revision) = write_snapshot(&call).await?;
+        let (file, scratch, revision) = write_snapshot(&call).await?;
         let header = call.header(revision);
-        let next = move |(call, mut file, scratch, left): (Call, File, Scratch, u64)| async move {
-            if left == 0 {
+        let next = move |(call, mut file, scratch): (Call, Contents, Scratch)| async move {
+            if file.remaining_bytes() == 0 {
                 return Ok(None);
             }
-            let (mut blob, remaining_bytes) =
-                (vec![0; left.min(CHUNK_BYTES) as usize], left.saturating_sub(CHUNK_BYTES));
-            let (file, blob) = on_disk(&call, move || file.read_exact(&mut blob).map(|()| (file, blob))).await?;
+            let (file, blob) = on_disk(&call, move || file.next_chunk(CHUNK_BYTES).map(|blob| (file, blob))).await?;
+            let remaining_bytes = file.remaining_bytes();
             call.caller.continue_download().map_err(|error| call.status_of(error))?;
             Result::Ok(Some((
                 pb::SnapshotResponse { header, remaining_bytes, blob: blob.into() },
-                (call, file, scratch, remaining_bytes),
+                (call, file, scratch),
             )))
         };
-        Ok::<_, Status>(stream::try_unfold((call, file, scratch, len), next))
+        Ok::<_, Status>(stream::try_unfold((call, file, scratch), next))
     };
     let with_version = |chunk| Extended(chunk, SnapshotAdditions { version: CLUSTER_VERSION.to_owned() });
     stream::once(chunks).try_flatten().map_ok(with_version).boxed()
 }
 
-/// Returns the file with the length of the snapshot, its guard, and the revision.
-async fn write_snapshot(call: &Call) -> Result<((File, u64), Scratch, u64)> {
+/// Returns the snapshot, the guard of its file, and the revision.
+async fn write_snapshot(call: &Call) -> Result<(Contents, Scratch, u64)> {
     call.revisions(ReadMode::Linearizable).await?;
     let audited = call.caller.check_download().await.map_err(|error| call.status_of(error))?;
     // The backup permission covers every key and lease, although it allows no other read.

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 
-const CHUNK_LEN: usize = 1 << 20;
+pub(super) const CHUNK_LEN: usize = 1 << 20;
 /// Writes are fsynced at this interval. If the kernel wrote a large file back at once, the log's fsyncs would wait for all of it.
 const SYNC_INTERVAL: u64 = 1 << 20;
 

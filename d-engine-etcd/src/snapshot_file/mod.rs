@@ -3,6 +3,7 @@
 //! `etcdctl snapshot save` writes such a file; `member/snap/db` in etcd's data directory is one without the hash. `page`,
 //! `tree_reader` and `tree_writer` know bbolt and nothing of etcd; `schema` says what etcd keeps in it. All calls block.
 
+mod contents;
 mod error;
 mod io_at;
 mod page;
@@ -13,6 +14,7 @@ mod tree_reader;
 mod tree_writer;
 mod writer;
 
+pub(crate) use contents::Contents;
 pub use error::ReadError;
 pub use reader::{KeyEntry, Reader};
 pub use writer::Writer;

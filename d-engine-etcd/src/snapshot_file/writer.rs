@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufWriter, Seek as _, SeekFrom, Write as _};
+use std::io::{self, BufWriter, Seek as _, Write as _};
 
 use d_engine_core::snapshot::Steady;
 use prost::Message as _;
-use sha2::{Digest as _, Sha256};
 
-use super::io_at::{chunks, read_at, write_at};
+use super::contents::Contents;
+use super::io_at::read_at;
 use super::schema::{
     COMPACTION_KEYS, FIRST_REVISION, KEY_BUCKET, LEASE_BUCKET, Lease, META_BUCKET, OTHER_BUCKETS, Revision,
 };
@@ -81,18 +81,11 @@ impl Writer {
     /// # Errors
     /// Those of the file; `InvalidInput` if a key was changed after `revision`.
     pub fn finish(self, revision: i64) -> io::Result<File> {
-        let (mut file, len) = self.finish_in_place(revision)?;
-        let start = file.stream_position()?;
-        for (offset, chunk_len) in chunks(len) {
-            write_at(&file, offset, &read_at(&file, start + offset, chunk_len)?)?;
-        }
-        file.set_len(len)?;
-        file.rewind()?;
-        Ok(file)
+        self.finish_in_place(revision)?.move_to_front()
     }
 
-    /// Like [`finish`](Self::finish), but leaves the snapshot behind the spool. Returns the file at its start, and its length.
-    pub(crate) fn finish_in_place(self, revision: i64) -> io::Result<(File, u64)> {
+    /// Like [`finish`](Self::finish), but leaves the database behind the spool.
+    pub(crate) fn finish_in_place(self, revision: i64) -> io::Result<Contents> {
         let Self { spool, spool_len, mut records, leases } = self;
         records.sort_unstable();
         if let Some(last) = records.last().filter(|last| last.revision > revision) {
@@ -122,18 +115,6 @@ impl Writer {
             database.bucket(name, [])?;
         }
         let len = database.finish()?;
-        append_hash(file, spool_len, len)
+        Ok(Contents::new(file, spool_len..spool_len + len))
     }
-}
-
-/// Appends the hash of the `len` bytes from `start` on. Returns the file at `start`, and the length including the hash.
-fn append_hash(mut file: File, start: u64, len: u64) -> io::Result<(File, u64)> {
-    let mut hash = Sha256::new();
-    for (offset, chunk_len) in chunks(len) {
-        hash.update(read_at(&file, start + offset, chunk_len)?);
-    }
-    let hash = hash.finalize();
-    write_at(&file, start + len, &hash)?;
-    file.seek(SeekFrom::Start(start))?;
-    Ok((file, len + hash.len() as u64))
 }
