@@ -16,10 +16,13 @@ use crate::layers::Layers;
 use crate::recent::{AMPLE_SPACE, Recent};
 use crate::tree::Tree;
 use crate::unpoisoned;
+use crate::writeback::COMMIT_THREAD;
 
 /// During a commit, writes are delayed from the first of these fullnesses, and blocked from the second.
 const DELAYED_FROM: f64 = 0.25;
 const BLOCKED_FROM: f64 = 2.0;
+/// A background commit stops pausing when the second buffer is this full, or as soon as a caller waits.
+const HURRIED_FROM: f64 = 0.75;
 
 /// The layers of a store, and the commit in progress.
 pub(crate) struct Commits {
@@ -39,7 +42,7 @@ struct State {
     running: Option<(Instant, f64)>,
     completed: u64,
     exclusive_waiters: usize,
-    /// How long the latest commit of a full buffer took.
+    /// How long the latest commit of a full buffer took, without its pauses.
     pace: Duration,
     thread: Option<JoinHandle<()>>,
     /// The first failure after which the contents of the disk are unknown.
@@ -62,6 +65,9 @@ impl Commits {
 
     pub(crate) fn write(self: &Arc<Self>, batch: WriteBatch) -> Result<()> {
         let mut writer = self.writer()?;
+        if self.fullness() >= HURRIED_FROM {
+            self.directory.pauses.allow(false);
+        }
         while let Some(delay) = writer.state.delay(self.fullness()) {
             writer = writer.wait(delay)?;
         }
@@ -69,6 +75,7 @@ impl Commits {
         if writer.state.running.is_none() && writer.state.exclusive_waiters == 0 && self.fullness() >= 1.0 {
             match writer.freeze() {
                 Ok(_) => {
+                    self.directory.pauses.allow(true);
                     self.commit_in_background(&mut writer);
                     writer.check()?;
                 }
@@ -85,6 +92,9 @@ impl Commits {
     /// Starts a commit early if buffered deletions slow the scans down. The next write reports a failure.
     pub(crate) fn relieve_scans(self: &Arc<Self>) {
         let is_due = unpoisoned(self.current().recent.read()).slows_scans();
+        if is_due {
+            self.directory.pauses.allow(false);
+        }
         if is_due
             && let Ok(state) = self.state.try_lock()
             && state.running.is_none()
@@ -149,7 +159,7 @@ impl Commits {
         // The previous thread is at most freeing its buffer.
         let _ = writer.state.thread.take().map(JoinHandle::join);
         let commits = Arc::clone(self);
-        match thread::Builder::new().name("redb-commit".into()).spawn(move || commits.commit_frozen()) {
+        match thread::Builder::new().name(COMMIT_THREAD.into()).spawn(move || commits.commit_frozen()) {
             Ok(thread) => writer.state.thread = Some(thread),
             Err(_) => writer.finish(apply_frozen(&self.current())),
         }
@@ -220,8 +230,9 @@ impl Writer<'_> {
 
     /// Ends the commit in progress. After a failure, its writes stay readable.
     fn finish(&mut self, tree: Result<Tree>) {
+        let paused = self.commits.directory.pauses.finish();
         if let Some((started, fullness)) = self.state.running.take().filter(|(_, fullness)| *fullness >= 1.0) {
-            self.state.pace = started.elapsed().div_f64(fullness);
+            self.state.pace = started.elapsed().saturating_sub(paused).div_f64(fullness);
         }
         match tree {
             Ok(tree) => {
@@ -240,6 +251,7 @@ impl Writer<'_> {
 
     /// Lets others write until the commit in progress ends, or at most for `time`.
     fn wait(mut self, time: Duration) -> Result<Self> {
+        self.commits.directory.pauses.allow(false);
         self.state = self.commits.ended.wait_timeout(self.state, time).map_err(|_| panicked())?.0;
         self.check().map(|()| self)
     }

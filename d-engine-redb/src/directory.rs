@@ -3,6 +3,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use d_engine_core::directory::{FileLock, OpenDirectory, create_durably, parent_of, private_file, sync_dir};
@@ -10,6 +11,8 @@ use d_engine_core::platform::FileExt as _;
 #[cfg(windows)]
 use d_engine_core::platform::open_file;
 use d_engine_core::{Error, Result};
+
+use crate::writeback::Pauses;
 
 const STORE: &str = "store";
 const REPLACEMENT: &str = "store.new";
@@ -28,6 +31,7 @@ pub(crate) struct Directory {
     #[cfg(unix)]
     handle: File,
     lock: FileLock,
+    pub(crate) pauses: Arc<Pauses>,
 }
 
 impl Directory {
@@ -47,6 +51,7 @@ impl Directory {
             #[cfg(unix)]
             handle,
             lock,
+            pauses: Arc::default(),
         };
         #[cfg(windows)]
         open_file::resume(&path.join(REPLACEMENT), &path.join(STORE)).map_err(failed)?;

@@ -42,7 +42,7 @@ impl RedbKvStore {
     pub(crate) fn open_with(dir: &Path, settings: Settings) -> Result<Self> {
         let directory = Directory::open(dir)?;
         let tree = match directory.store()? {
-            Some(file) => Tree::open(PacedFile::wrap(file), directory.store_path(), settings)?,
+            Some(file) => Tree::open(PacedFile::wrap(file, &directory.pauses), directory.store_path(), settings)?,
             // redb cannot open a file whose creation was interrupted, so the first file is also written under another name.
             None => replace_file(&directory, settings, &mut std::iter::empty())?,
         };
@@ -191,7 +191,7 @@ fn replace_file(
     sorted: &mut dyn Iterator<Item = Result<Pair>>,
 ) -> Result<Tree> {
     let mut replace = || {
-        let file: Arc<dyn StorageBackend> = PacedFile::wrap(directory.create_replacement()?);
+        let file: Arc<dyn StorageBackend> = PacedFile::wrap(directory.create_replacement()?, &directory.pauses);
         fill(directory, Arc::clone(&file), recent::bytes_max(settings.cache_bytes), sorted)?;
         let tree = Tree::open(file, directory.store_path(), settings)?;
         directory.install_replacement().map(|()| tree)

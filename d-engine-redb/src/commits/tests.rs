@@ -111,3 +111,20 @@ fn scans_across_buffered_deletions_start_a_commit() {
         assert_eq!(commits.writer().unwrap().state.completed, completed);
     }
 }
+
+#[test]
+fn a_commit_stops_pausing_when_a_caller_waits_or_the_next_buffer_fills() {
+    let dir = tempfile::tempdir().unwrap();
+    let commits = open(&dir, 2_500);
+    let pauses = &commits.directory.pauses;
+    commits.write(put(0)).unwrap();
+    assert!(commits.writer().unwrap().freeze().unwrap());
+    pauses.allow(true);
+    assert_eq!(
+        [1, 2, 3].map(|key| commits.write(put(key)).map(|()| pauses.are_allowed()).unwrap()),
+        [true, true, false]
+    );
+    pauses.allow(true);
+    drop(commits.writer().unwrap().wait(Duration::ZERO).unwrap());
+    assert!(!pauses.are_allowed());
+}

@@ -56,7 +56,7 @@ pub(super) fn run(store: &RedbKvStore, live_bytes: u64, must_stop: &dyn Fn() -> 
 /// Renames a complete copy to the store's file, and returns it with the lock that keeps it current. Returns `None` if it was stopped.
 fn replace<'a>(store: &'a RedbKvStore, must_stop: &dyn Fn() -> bool) -> Result<Option<(Writer<'a>, Tree)>> {
     let directory = &store.commits.directory;
-    let file: Arc<dyn StorageBackend> = PacedFile::wrap(directory.create_replacement()?);
+    let file: Arc<dyn StorageBackend> = PacedFile::wrap(directory.create_replacement()?, &directory.pauses);
     if !copy_all(store, Arc::clone(&file), must_stop)? {
         return Ok(None);
     }
