@@ -128,11 +128,14 @@ impl Processes {
 /// Waits until the processes together use less than a quarter of a core. Returns false if they are still busy after `limit`.
 pub(crate) async fn settle(pids: &[u32], limit: Duration) -> Result<bool> {
     const INTERVAL: Duration = Duration::from_millis(200);
-    let started = Instant::now();
+    /// A single quiet interval may be a stall of the disk.
+    const QUIET_MIN: u32 = 3;
+    let (started, mut quiet) = (Instant::now(), 0);
     while started.elapsed() < limit {
         let before = cpu_time(pids)?;
         sleep(INTERVAL).await;
-        if cpu_time(pids)?.saturating_sub(before) < INTERVAL / 4 {
+        quiet = if cpu_time(pids)?.saturating_sub(before) < INTERVAL / 4 { quiet + 1 } else { 0 };
+        if quiet == QUIET_MIN {
             return Ok(true);
         }
     }
