@@ -38,6 +38,30 @@ fn disk_and_memory_follow_the_data_on_every_backend() {
     });
 }
 
+/// Writes and snapshots run on different threads, each of which replaces the contents of the cache.
+#[tokio::test]
+#[ignore = "takes minutes; the step footprint runs it"]
+async fn memory_follows_the_cache_when_the_data_is_larger() {
+    for engine in ["redb", "sled"].into_iter().chain(cfg!(feature = "rocksdb").then_some("rocksdb")) {
+        let (dir, address) = (tempfile::tempdir().unwrap(), free_address());
+        let server = Server::start(dir.path(), 1, &address, &["--engine", engine]);
+        let client =
+            Client::with_options([&address], ClientOptions::default().timeout(Duration::from_secs(120))).unwrap();
+        for _ in 0..2 {
+            for part in 0..1_000 {
+                let puts = (0..100).map(|key| Put::new(format!("{part:04}{key:02}"), vec![7; 3_500]));
+                client.txn(puts.fold(Txn::new(), Txn::then)).await.unwrap();
+            }
+            client.make_snapshot_of(&address).await.unwrap();
+            let started = Instant::now();
+            while let Some(mib) = Some(memory_bytes(server.pid()) / MIB).filter(|mib| *mib > 256 + 200) {
+                assert!(started.elapsed() < Duration::from_secs(30), "{engine} uses {mib} MiB");
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+        }
+    }
+}
+
 #[expect(clippy::print_stdout, reason = "the output of a failed test shows the earlier phases")]
 #[tokio::main(flavor = "current_thread")]
 async fn walk(flags: &[&str], seed: u64) {

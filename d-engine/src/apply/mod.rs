@@ -28,6 +28,7 @@ use d_engine_core::{Error, LogId, LogStore, Severity, StateMachine};
 use d_engine_raft::Input;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
+use crate::config::StorageSection;
 use crate::damage::{Damage, FailedApply};
 use crate::disk::shortage::retry_while_short;
 use crate::event_loop::{EventLoop, Refusal};
@@ -90,7 +91,7 @@ impl Applier {
     /// `applied` holds the state machine's last applied index. The applier keeps it up to date.
     pub(crate) fn new(
         log: Arc<dyn LogStore>,
-        read_chunk_bytes: usize,
+        storage: &StorageSection,
         applied: Arc<AtomicU64>,
         snapshots: Snapshots,
         clock: Ticks,
@@ -103,7 +104,7 @@ impl Applier {
             machine,
             log,
             runtime,
-            read_chunk_bytes,
+            read_chunk_bytes: storage.read_chunk_bytes,
             replay_until: 0,
             applied,
             writes: PendingWrites::default(),
@@ -111,7 +112,7 @@ impl Applier {
             decided: Vec::new(),
             terms: Vec::new(),
             recent: Arc::default(),
-            reclaim: Reclaim::new(snapshots.last_size()),
+            reclaim: Reclaim::new(snapshots.last_size(), storage.cache_bytes),
             snapshots,
             checks: None,
             promotions: Arc::default(),

@@ -1,10 +1,10 @@
-//! Returns memory and disk space after the state has shrunk, also on an idle node.
+//! Returns the memory that a store's cache has freed, and memory and disk space after the state has shrunk, also on an idle node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-use d_engine_core::release_free_memory;
+use d_engine_core::{CacheTrimmer, release_free_memory};
 
 use super::snapshots::Snapshots;
 use crate::util::threads::spawn;
@@ -19,6 +19,7 @@ const RETRY_TICKS_MAX: u32 = 32 * TICKS_PER_CHECK;
 /// Tracks the size of the data. Does nothing if the state machine does not report it.
 pub(super) struct Reclaim {
     sizes: Sizes,
+    trimmer: CacheTrimmer,
     releasing: Option<JoinHandle<()>>,
     flags: Arc<Flags>,
     /// The ticks until the store is asked to reclaim space, even if the data is not seen to shrink.
@@ -37,9 +38,10 @@ struct Flags {
 
 impl Reclaim {
     /// `snapshot_bytes` is the size of the newest snapshot: the state may have shrunk just before the node stopped.
-    pub(super) fn new(snapshot_bytes: u64) -> Self {
+    pub(super) fn new(snapshot_bytes: u64, cache_bytes: u64) -> Self {
         Self {
             sizes: Sizes { peak: snapshot_bytes, ..Sizes::default() },
+            trimmer: CacheTrimmer::new(cache_bytes),
             releasing: None,
             flags: Arc::default(),
             due_in: Some(TICKS_PER_CHECK),
@@ -50,6 +52,10 @@ impl Reclaim {
 
     pub(super) fn tick(&mut self, snapshots: &mut Snapshots) {
         let Some(counts) = snapshots.machine.key_value_counts() else { return };
+        self.sizes.is_on_disk = counts.memory_bytes.is_none();
+        if self.sizes.is_on_disk && self.sizes.peak >= BYTES_MIN {
+            self.trimmer.tick();
+        }
         if self.releasing.as_ref().is_some_and(JoinHandle::is_finished) {
             self.released(snapshots);
         }
@@ -135,6 +141,8 @@ enum Step {
 /// Decides when to act. The state must halve before each release, so releases write less than was deleted.
 #[derive(Default)]
 struct Sizes {
+    /// Deleting data on disk frees little memory, so it is not worth delaying writes for a trim.
+    is_on_disk: bool,
     ticks: u32,
     /// The largest size since the last release.
     peak: u64,
@@ -157,7 +165,8 @@ impl Sizes {
         let is_falling = before > bytes + BYTES_MIN / 16;
         // The requests that wrote a small state may have used far more memory than the state itself, and an idle node has time to trim.
         let is_idle = before == bytes && !is_busy;
-        if self.untrimmed - bytes >= if is_idle { BYTES_MIN / 16 } else { BYTES_MIN } {
+        let freed = self.untrimmed - bytes;
+        if is_idle && freed >= BYTES_MIN / 16 || !self.is_on_disk && freed >= BYTES_MIN {
             self.untrimmed = bytes;
             self.trims_due = self.trims_due.max(u32::from(is_busy));
             Step::Trim
@@ -192,6 +201,12 @@ mod tests {
     fn space_is_released_once_after_the_state_has_halved_and_stopped_shrinking() {
         let found = steps(&mut Sizes::default(), false, [500, 200, 10, 5, 5, 5, 5, 5, 5]);
         assert_eq!(found, [Nothing, Trim, Trim, Nothing, Trim, Release, Trim, Trim, Nothing]);
+    }
+
+    #[test]
+    fn a_store_on_disk_is_not_trimmed_while_it_shrinks() {
+        let mut sizes = Sizes { is_on_disk: true, ..Sizes::default() };
+        assert_eq!(steps(&mut sizes, false, [500, 400, 300, 300, 300]), [Nothing, Nothing, Nothing, Trim, Nothing]);
     }
 
     #[test]

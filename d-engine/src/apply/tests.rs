@@ -74,7 +74,7 @@ fn a_machine_that_is_never_idle_is_asked_what_is_due_after_each_round() {
     };
     let (_leader, leadership) = watch::channel(Leadership { term: 1, leader: Some(1) });
     let log = MemStorageEngine::new().log_store();
-    let handler = Applier::new(log, 1 << 20, Arc::default(), snapshots, Ticks::new(1, clock, leadership));
+    let handler = Applier::new(log, &Default::default(), Arc::default(), snapshots, Ticks::new(1, clock, leadership));
     ApplyWorker::new(queue).serve(handler, &events);
     assert!(machine.looks.load(Ordering::Relaxed) >= ROUNDS as usize);
 }

@@ -179,7 +179,7 @@ async fn run(setup: Setup) -> Started {
         work: Arc::clone(&work),
     };
     let ticks = Ticks::new(node.id(), Arc::clone(&clock), view.leadership());
-    let mut applier = Applier::new(log.clone(), node.config.storage.read_chunk_bytes, applied.clone(), policy, ticks);
+    let mut applier = Applier::new(log.clone(), &node.config.storage, applied.clone(), policy, ticks);
     applier.promotions = Arc::clone(&view.promotions);
     applier.access_floor = recovered.access_floor;
     applier.replay_until = view.status().last.index;

@@ -123,7 +123,7 @@ impl Stage {
         let (leader, leadership) = watch::channel(Leadership { term: 1, leader: Some(if leads { 1 } else { 2 }) });
         let mut handler = Applier::new(
             MemStorageEngine::new().log_store(),
-            1 << 20,
+            &Default::default(),
             Arc::default(),
             snapshots,
             Ticks::new(1, clock.clone(), leadership),
