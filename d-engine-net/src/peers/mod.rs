@@ -267,10 +267,14 @@ impl Peers {
         self.shared.dial();
     }
 
-    /// Also dials a listed peer at `address`, until the members are set again.
+    /// Notes the leader of the cluster that this node belongs to or is joining. A member also dials it at `address`, until the members
+    /// are set again. A new node prefers that cluster's connections to those of others.
     #[doc(hidden)]
-    pub fn add_address(&self, node: u64, address: &str) {
-        if lock(&self.shared.addresses).add(node, address) {
+    pub fn note_leader(&self, cluster: u128, node: u64, address: &str) {
+        let is_new = self.shared.hello.borrow().cluster == 0;
+        if is_new {
+            *lock(&self.shared.claims.joining) = Some(cluster);
+        } else if lock(&self.shared.addresses).add(node, address) {
             self.shared.dial();
         }
     }

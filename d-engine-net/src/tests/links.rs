@@ -259,6 +259,30 @@ async fn a_founder_takes_its_id_from_the_member_of_another_cluster() {
 }
 
 #[tokio::test]
+async fn the_cluster_that_a_node_is_joining_takes_its_ids_from_another_one() {
+    let mut joiner = Node::start(Hello { cluster: 0, ..facts(1) }).await;
+    let mut stranger = Node::start(Hello { cluster: 0xbad, incarnation: 77, ..facts(2) }).await;
+    let mut leader = Node::start(facts(2)).await;
+    for node in [&stranger, &leader] {
+        node.hello.send_modify(|hello| hello.address.clone_from(&node.server.address));
+    }
+    stranger.knows(1, &joiner);
+    joiner.connected().await;
+    leader.knows(1, &joiner);
+    assert!(leader.unreachable().await.contains("two nodes claim the id 2"));
+
+    joiner.server.peers.note_leader(facts(2).cluster, 2, &leader.server.address);
+    leader.connected().await;
+    while !stranger.unreachable().await.contains("two nodes claim the id 2") {}
+    while joiner.server.peers.reached_at(2).as_ref() != Some(&leader.server.address) {
+        joiner.connected().await;
+    }
+    for node in [joiner, leader, stranger] {
+        node.server.stop().await;
+    }
+}
+
+#[tokio::test]
 async fn the_data_directory_in_the_membership_takes_the_id_from_a_superseded_one() {
     let mut one = Node::start(facts(1)).await;
     let mut old = Node::start(Hello { incarnation: 77, ..facts(2) }).await;

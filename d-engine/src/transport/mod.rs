@@ -49,8 +49,8 @@ pub(crate) trait Transport: Send + Sync {
     /// Says who the members are and where; an empty list changes nothing.
     fn set_members(&self, _members: &[(NodeId, String)]) {}
 
-    /// Also dials a member at `address`, until the members change.
-    fn add_address(&self, _node: NodeId, _address: &str) {}
+    /// Notes where a survey has found the leader of the cluster that this node belongs to or is joining.
+    fn note_leader(&self, _cluster: u128, _node: NodeId, _address: &str) {}
 
     /// Whether all peers run in this process, and therefore have this node's feature level.
     fn is_in_process(&self) -> bool {

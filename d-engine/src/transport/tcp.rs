@@ -155,8 +155,8 @@ impl Transport for Tcp {
         self.peers.set_members(others.map(peer).collect());
     }
 
-    fn add_address(&self, node: NodeId, address: &str) {
-        self.peers.add_address(node, address);
+    fn note_leader(&self, cluster: u128, node: NodeId, address: &str) {
+        self.peers.note_leader(cluster, node, address);
     }
 
     fn withdraw(&self, why: Option<&str>) {

@@ -1,7 +1,7 @@
 //! Decides which connection speaks for a node id.
 //!
-//! Between two data directories, the one in the newest membership wins, or, before this node has a cluster, the one at the configured
-//! address. Between two processes with one data directory, [`rivals`] decides.
+//! Between two data directories, the one in the newest membership wins. Before this node has a cluster, the one in the cluster that it is
+//! joining wins, or else the one at the configured address. Between two processes with one data directory, [`rivals`] decides.
 //!
 //! [`rivals`]: super::rivals
 
@@ -24,10 +24,13 @@ const NODES_MAX: usize = 256;
 #[derive(Default)]
 pub(crate) struct Claims {
     of_node: Mutex<HashMap<u64, Arc<Holder>>>,
+    /// The cluster that this node is joining.
+    pub(crate) joining: Mutex<Option<u128>>,
 }
 
 /// The connection that speaks for a node id.
 pub(super) struct Holder {
+    cluster: u128,
     incarnation: u128,
     /// The peer's process id, or 0 if its version sends none.
     process: u64,
@@ -80,7 +83,13 @@ impl Claims {
         let outranks =
             |held: &Holder| rank(incarnation, wire.membership_index) > rank(held.incarnation, held.membership_index);
         let has_cluster = peers.hello.borrow().cluster != 0;
-        let is_founder = |address: &str| !has_cluster && lock(&peers.addresses).is_configured(node, address);
+        let joining = *lock(&peers.claims.joining);
+        let affinity = |cluster: u128, address: &str| {
+            (joining == Some(cluster), lock(&peers.addresses).is_configured(node, address))
+        };
+        let is_preferred = |held: &Holder| {
+            !has_cluster && affinity(hello.cluster, &hello.address) > affinity(held.cluster, &held.address)
+        };
         let mut of_node = lock(&peers.claims.of_node);
         // Checked under the lock, so that a withdrawal either refuses this connection or ousts it.
         if let Some(why) = peers.withdrawal.reason() {
@@ -94,12 +103,8 @@ impl Claims {
             Some(held) if held.incarnation != incarnation && outranks(held) => {
                 held.oust(Some(superseded(node, held.incarnation, incarnation)));
             }
-            // The members of another cluster may still be calling this IP address, and must not keep the founders apart.
-            Some(held)
-                if held.incarnation != incarnation && is_founder(&hello.address) && !is_founder(&held.address) =>
-            {
-                held.oust(None)
-            }
+            // The members of another cluster may still be calling this IP address, and must not keep this node from its own.
+            Some(held) if held.incarnation != incarnation && is_preferred(held) => held.oust(None),
             Some(held) if held.incarnation != incarnation => {
                 return Err(Refused::because(format!(
                     "two nodes claim the id {node} (data directory IDs {:032x} and {incarnation:032x}); assign a unique \
@@ -135,6 +140,7 @@ fn superseded(node: u64, incarnation: u128, member: u128) -> Refused {
 impl Holder {
     fn new(hello: &Hello, wire: &v1::Hello, greeting: Arc<Mutex<()>>) -> Self {
         Self {
+            cluster: hello.cluster,
             incarnation: hello.incarnation,
             process: wire.process,
             membership_index: wire.membership_index,

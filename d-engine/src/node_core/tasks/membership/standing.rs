@@ -78,9 +78,10 @@ impl Task {
                     pause = Duration::ZERO;
                     continue;
                 }
-                // If both this node and the leader have moved, neither has the other's address.
-                if let Some(leader) = seen.leader_of(status.identity.cluster).filter(|_| status.leader.is_none()) {
-                    node.transport.add_address(leader.status().node, &leader.address);
+                // This node and the leader may both have moved, or another cluster's member may have called with the leader's ID.
+                let cluster = Some(status.identity.cluster).filter(|it| *it != 0).or(memory.cluster).unwrap_or(0);
+                if let Some(leader) = seen.leader_of(cluster).filter(|_| status.leader.is_none()) {
+                    node.transport.note_leader(cluster, leader.status().node, &leader.address);
                 }
                 while self.step(&node, &mut seen, &mut memory, started.elapsed()).await {}
                 let eager = Duration::from_millis(config.raft.election_timeout_min_ms / 2);
