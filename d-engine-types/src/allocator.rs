@@ -1,9 +1,5 @@
 //! Returning free heap memory to the operating system.
 
-mod trimmer;
-
-pub use trimmer::CacheTrimmer;
-
 /// Asks the C library to return its free pages to the operating system. Call it after freeing a lot of memory: it takes time in
 /// proportion to the amount returned, and other threads' allocations may wait meanwhile.
 ///

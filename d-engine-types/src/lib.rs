@@ -27,7 +27,7 @@ mod snapshot_metadata;
 pub mod sync;
 
 #[doc(hidden)]
-pub use allocator::{CacheTrimmer, release_free_memory};
+pub use allocator::release_free_memory;
 pub use codec::{Reader, checksum};
 #[doc(hidden)]
 pub use codec::{seal, unseal};

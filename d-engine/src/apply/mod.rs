@@ -17,6 +17,7 @@ pub(crate) mod recent;
 mod reclaim;
 pub(crate) mod snapshots;
 pub(crate) mod ticks;
+mod trimmer;
 mod waiters;
 pub(crate) mod worker;
 

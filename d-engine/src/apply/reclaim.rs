@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-use d_engine_core::{CacheTrimmer, release_free_memory};
+use d_engine_core::release_free_memory;
 
 use super::snapshots::Snapshots;
+use super::trimmer::CacheTrimmer;
 use crate::util::threads::spawn;
 
 /// Less than this is not worth returning.

@@ -53,6 +53,11 @@ pub(crate) fn hard_room() -> Option<u64> {
     resident.into_iter().chain(mapped.map(|limit| limit.saturating_sub(bytes(&status, "VmData:")))).min()
 }
 
+/// Returns the resident anonymous memory.
+pub(crate) fn heap_bytes() -> Option<u64> {
+    Some(field(&read("/proc/self/status"), "RssAnon:")? << 10)
+}
+
 pub(crate) fn resident_and_swapped() -> [Option<u64>; 2] {
     let status = read("/proc/self/status");
     ["VmRSS:", "VmSwap:"].map(|name| Some(field(&status, name)? << 10))

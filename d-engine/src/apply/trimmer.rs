@@ -6,7 +6,9 @@
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use super::release_free_memory;
+use d_engine_core::release_free_memory;
+
+use crate::host::memory::heap_bytes;
 
 /// A trim delays allocations, so the heap may exceed the cache by this much, or by the size of a smaller cache.
 const OVERHEAD_BYTES_MAX: u64 = 176 << 20;
@@ -18,9 +20,7 @@ const PAUSE_FACTOR: u32 = 20;
 const FOLLOW_UP_DELAY: Duration = Duration::from_secs(10);
 
 /// Returns free memory on a background thread when the heap has outgrown the cache. Does nothing without glibc.
-#[doc(hidden)]
-#[derive(Debug)]
-pub struct CacheTrimmer {
+pub(super) struct CacheTrimmer {
     heap_bytes_max: u64,
     /// The smallest heap since the last trim began.
     floor: u64,
@@ -32,17 +32,20 @@ pub struct CacheTrimmer {
 
 impl CacheTrimmer {
     /// For a store with a cache of this size.
-    pub fn new(cache_bytes: u64) -> Self {
+    pub(super) fn new(cache_bytes: u64) -> Self {
         let heap_bytes_max = cache_bytes.saturating_add(cache_bytes.min(OVERHEAD_BYTES_MAX));
         Self { heap_bytes_max, floor: 0, paused_until: Instant::now(), follow_up_at: None, thread: None }
     }
 
     /// Measures the heap, and starts a trim if one is due.
-    pub fn tick(&mut self) {
+    pub(super) fn tick(&mut self) {
         if let Some(Ok(paused_until)) = self.thread.take_if(|thread| thread.is_finished()).map(JoinHandle::join) {
             self.paused_until = paused_until;
         }
-        if self.thread.is_none() && heap_bytes().is_some_and(|heap| self.observe(heap, Instant::now())) {
+        if cfg!(target_env = "gnu")
+            && self.thread.is_none()
+            && heap_bytes().is_some_and(|heap| self.observe(heap, Instant::now()))
+        {
             match thread::Builder::new().name("d-engine-trim".into()).spawn(trim) {
                 Ok(thread) => self.thread = Some(thread),
                 Err(_) => self.paused_until = trim(),
@@ -75,15 +78,6 @@ fn trim() -> Instant {
     let started = Instant::now();
     release_free_memory();
     Instant::now() + started.elapsed() * PAUSE_FACTOR
-}
-
-/// The resident anonymous memory, on platforms where it can be trimmed.
-fn heap_bytes() -> Option<u64> {
-    if !cfg!(all(target_os = "linux", target_env = "gnu")) {
-        return None;
-    }
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    Some(status.split_once("RssAnon:")?.1.split_whitespace().next()?.parse::<u64>().ok()? << 10)
 }
 
 #[cfg(test)]
