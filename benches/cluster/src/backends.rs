@@ -21,7 +21,7 @@ use d_engine_harness::processes::{LocalCluster, log_tails};
 use serde::Serialize;
 use three_nodes::Result;
 
-use crate::processes::{Binary, cpu_time, settle};
+use crate::processes::{Binary, cpu_time, drain};
 use crate::repeat::{Completed, Until};
 use results::{Column, Results};
 use system::{Kind, System};
@@ -212,7 +212,7 @@ impl Measured {
 }
 
 async fn wait_until_idle(nodes: &LocalCluster) -> Result<()> {
-    let is_idle = settle(&Vec::from_iter(nodes.pids().into_values()), BACKGROUND_TIMEOUT).await?;
+    let is_idle = drain(&Vec::from_iter(nodes.pids().into_values()), BACKGROUND_TIMEOUT).await?;
     if is_idle {
         Ok(())
     } else {

@@ -128,18 +128,40 @@ impl Processes {
 /// Waits until the processes together use less than a quarter of a core. Returns false if they are still busy after `limit`.
 pub(crate) async fn settle(pids: &[u32], limit: Duration) -> Result<bool> {
     const INTERVAL: Duration = Duration::from_millis(200);
-    /// A single quiet interval may be a stall of the disk.
-    const QUIET_MIN: u32 = 3;
-    let (started, mut quiet) = (Instant::now(), 0);
+    let started = Instant::now();
     while started.elapsed() < limit {
         let before = cpu_time(pids)?;
         sleep(INTERVAL).await;
-        quiet = if cpu_time(pids)?.saturating_sub(before) < INTERVAL / 4 { quiet + 1 } else { 0 };
-        if quiet == QUIET_MIN {
+        if cpu_time(pids)?.saturating_sub(before) < INTERVAL / 4 {
             return Ok(true);
         }
     }
     Ok(false)
+}
+
+/// Waits until the processes use less than a quarter of a core, and do not wait for the disk. Returns false after `limit`.
+pub(crate) async fn drain(pids: &[u32], limit: Duration) -> Result<bool> {
+    const INTERVAL: Duration = Duration::from_millis(20);
+    const SAMPLES: u32 = 30;
+    let started = Instant::now();
+    while started.elapsed() < limit {
+        let (before, mut has_waited) = (cpu_time(pids)?, false);
+        for _ in 0..SAMPLES {
+            sleep(INTERVAL).await;
+            has_waited = has_waited || pids.iter().copied().any(waits_for_disk);
+        }
+        if !has_waited && cpu_time(pids)?.saturating_sub(before) < INTERVAL * SAMPLES / 4 {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Whether a thread of the process is in uninterruptible sleep.
+fn waits_for_disk(pid: u32) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let mut stats = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
+    stats.any(|stat| stat.rsplit_once(") ").is_some_and(|(_, fields)| fields.starts_with('D')))
 }
 
 /// The total CPU time of the processes since they started.
