@@ -151,8 +151,9 @@ fn rename_dependencies(manifest: &mut Table, names: &BTreeMap<&str, &str>) {
 fn from_the_registry(readme: &str, packages: &[Package]) -> String {
     let line = |line: &str| {
         let Some((command, path)) = line.split_once(" --path ../d-engine/") else { return line.to_owned() };
+        let (path, flags) = path.split_at(path.find(' ').unwrap_or(path.len()));
         let package = packages.iter().find(|package| package.name == path);
-        package.map_or_else(|| line.to_owned(), |package| format!("{command} {}", package.published))
+        package.map_or_else(|| line.to_owned(), |package| format!("{command} {}{flags}", package.published))
     };
     readme.lines().map(|text| line(text) + "\n").collect()
 }
@@ -196,5 +197,7 @@ mod tests {
         let readme = "use it:\ncargo add --path ../d-engine/d-engine-core\ncargo add tokio\n";
         let expected = "use it:\ncargo add raft-cluster-core\ncargo add tokio\n";
         assert_eq!(from_the_registry(readme, &packages()), expected);
+        let with_flags = from_the_registry("cargo add --path ../d-engine/d-engine -F mem", &packages());
+        assert_eq!(with_flags, "cargo add raft-cluster -F mem\n");
     }
 }

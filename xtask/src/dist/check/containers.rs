@@ -68,6 +68,7 @@ impl Image {
                 // An empty directory for each volume.
                 let volume = root.join(self.one("VOLUME")?.trim_start_matches('/'));
                 shell(&format!("mkdir -p {0} && chown {owner} {0}", volume.display()))?;
+                shell(&format!("mkdir -p -m 1777 {}/tmp", root.display()))?;
             }
         }
         Ok(())

@@ -66,7 +66,8 @@ struct Mount {
 #[derive(Debug, Deserialize)]
 struct Volume {
     name: String,
-    secret: Secret,
+    /// `None` for the empty directory at `/tmp`.
+    secret: Option<Secret>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -117,7 +118,8 @@ impl Pod {
     pub(super) fn mount_secrets(&self, host: usize, secrets: &Path, root: &Path) -> Result<(), String> {
         for mount in &self.containers.0.volume_mounts[1..] {
             let volume = self.volumes.iter().find(|volume| volume.name == mount.name);
-            let Secret { secret_name, default_mode, items } = &volume.ok_or(format!("no volume for {mount:?}"))?.secret;
+            let secret = &volume.ok_or(format!("no volume for {mount:?}"))?.secret;
+            let Some(Secret { secret_name, default_mode, items }) = secret else { continue };
             let (from, to) = (secrets.join(secret_name), format!("{}{}", root.display(), mount.mount_path));
             // The files belong to root and to the pod's fsGroup.
             let (from, install) =

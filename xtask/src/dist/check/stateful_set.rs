@@ -50,8 +50,9 @@ impl<'a> StatefulSet<'a> {
             resolve(&root, network, RESOLVER)?;
             set.delete_claim(host)?;
             set.pod.mount_secrets(host, &Path::new(PLACE).join("secrets"), &root)?;
-            // The volume is a mount point, and the root is read-only.
-            let mounts = "mount --bind $r $r && mount --bind $r/data $r/data && mount -o remount,bind,ro $r";
+            // The volumes are mount points, and the root is read-only.
+            let mounts = "mount --bind $r $r && mount --bind $r/data $r/data && mount --bind $r/tmp $r/tmp \
+                 && mount -o remount,bind,ro $r";
             shell(&format!("r={}; {mounts}", root.display()))?;
             names.set(&format!("d-engine-{host}.d-engine.{DOMAIN}"), network.address(host));
         }
