@@ -473,3 +473,24 @@ fn allowed_edges_pass() {
     let found = breaches(&members);
     assert!(found.is_empty(), "{found:?}");
 }
+
+/// Only the slow lanes build these workspaces, so a new dependency of the product would break them unnoticed.
+#[test]
+fn the_lock_files_of_the_other_workspaces_list_the_required_dependencies() {
+    let read =
+        |path: String| std::fs::read_to_string(root().join(path)).ok().map(|text| text.parse::<toml::Table>().unwrap());
+    for workspace in ["fuzz", "benches/peers"] {
+        for package in read(format!("{workspace}/Cargo.lock")).unwrap()["package"].as_array().unwrap() {
+            let name = package["name"].as_str().unwrap();
+            let Some(manifest) = read(format!("{name}/Cargo.toml")) else { continue };
+            let locked = package["dependencies"].as_array().unwrap();
+            for (key, entry) in manifest["dependencies"].as_table().unwrap() {
+                let is_locked = locked.iter().any(|it| it.as_str().unwrap().split(' ').next() == Some(key));
+                assert!(
+                    is_locked || entry.get("optional").is_some(),
+                    "{name} needs {key}; run `cargo update --workspace` in {workspace}"
+                );
+            }
+        }
+    }
+}
