@@ -38,7 +38,7 @@ use crate::scan::{Present, Scan};
 use crate::sessions::idle::IdleClock;
 use crate::snapshot;
 use crate::tables::{Jump, Tables};
-use crate::undo::UndoStore;
+use crate::undo::{UndoShared, UndoStore};
 use crate::watch::{Watches, snapshot_history};
 
 /// The interval between progress messages, for watchers that request them.
@@ -61,8 +61,7 @@ const TICK_BUDGET: Duration = Duration::from_millis(8);
 /// count therefore become visible together, and become durable together.
 pub struct KvStateMachine {
     store: Arc<SweptStore>,
-    /// Set while a write waits for a view to close; see [`UndoStore`].
-    views_block_writes: Arc<AtomicBool>,
+    undo: Arc<UndoShared>,
     /// Held exclusively while a chunk is applied or the state is replaced.
     applying: Arc<RwLock<Live>>,
     /// A cached copy of the store's bookkeeping record. It is never ahead of the store.
@@ -139,8 +138,8 @@ impl KvStateMachine {
     /// The same as for [`new`](KvStateMachine::new).
     pub fn from_arc(store: Arc<dyn KvStore>) -> Result<Self> {
         let book = Bookkeeping::open(&Present(&*store))?;
-        let views_block_writes = Arc::default();
-        let store = UndoStore::wrap(RetryStore::wrap(store), Arc::clone(&views_block_writes))?;
+        let undo = Arc::default();
+        let store = UndoStore::wrap(RetryStore::wrap(store), Arc::clone(&undo))?;
         let store = Arc::new(SweptStore::open(OverflowStore::wrap(store)?)?);
         let tables = Tables::load(&Present(&*store))?;
         let (saved_history, saved) = load_history(&Present(&*store))?;
@@ -158,7 +157,7 @@ impl KvStateMachine {
             handler: None,
             app: Attached::new(store.clone(), Arc::<RwLock<Live>>::downgrade(&applying)),
             awaits_jump: AtomicBool::new(awaits_jump),
-            views_block_writes,
+            undo,
             applying,
             history_bytes: AtomicU64::new(0),
             history_bytes_max: AtomicU64::new(u64::MAX),
@@ -202,6 +201,14 @@ impl KvStateMachine {
     #[must_use]
     pub fn with_snapshot_compression(mut self, compression: SnapshotCompression) -> Self {
         self.compression = compression;
+        self
+    }
+
+    /// Sets a directory for unnamed temporary files. If the store has no views, they hold the values that are overwritten during a
+    /// snapshot or long read. Without a directory, writes wait once those values occupy 64 MiB of memory.
+    #[must_use]
+    pub fn with_scratch_directory(self, directory: impl Into<std::path::PathBuf>) -> Self {
+        *lock(&self.undo.directory) = Some(directory.into());
         self
     }
 
@@ -632,7 +639,7 @@ impl StateMachine for KvStateMachine {
     }
 
     fn begin_digest(&self) -> Result<Option<Box<dyn DigestView>>, Error> {
-        digest::begin(self.store.clone(), Arc::clone(&self.views_block_writes)).map(Some)
+        digest::begin(self.store.clone(), Arc::clone(&self.undo.is_full)).map(Some)
     }
 
     fn save_checkpoint(&self, dir: &Path) -> Result<SnapshotChecksum, Error> {

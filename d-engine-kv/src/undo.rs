@@ -3,10 +3,13 @@
 //! Before a write, each open view gets the values that the write replaces. A view reads the live store, and then puts those values back.
 //! Writes therefore reach the store at once and in order, so flushes and crashes work as they do without views.
 
+mod replaced;
+mod spill;
 #[cfg(test)]
 mod tests;
 mod view;
 
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -19,7 +22,7 @@ use crate::layout::StoreRange;
 use crate::scan::{Pairs, Present, Scan};
 use view::UndoView;
 
-/// Writes wait while the replaced values of the open views occupy more memory than this.
+/// Writes wait while the replaced values of a view occupy more memory than this. From a quarter of it, they move to a file if possible.
 const BYTES_MAX: usize = 64 << 20;
 /// A view that keeps writes waiting is cancelled once it has not been read for this long.
 const IDLE_MAX: Duration = Duration::from_secs(10);
@@ -30,17 +33,26 @@ pub(crate) struct UndoStore {
     writing: Mutex<()>,
     views: Mutex<Vec<Arc<UndoView>>>,
     bytes_max: usize,
-    is_full: Arc<AtomicBool>,
+    shared: Arc<UndoShared>,
+}
+
+/// What an [`UndoStore`] shares with its state machine.
+#[derive(Default)]
+pub(crate) struct UndoShared {
+    /// Set while a write waits for a view.
+    pub(crate) is_full: Arc<AtomicBool>,
+    /// Where views may create their files.
+    pub(crate) directory: Mutex<Option<PathBuf>>,
 }
 
 impl UndoStore {
-    /// Returns the store itself if it has views. `is_full` is set while a write waits for a view to close.
-    pub(crate) fn wrap(inner: Arc<dyn KvStore>, is_full: Arc<AtomicBool>) -> Result<Arc<dyn KvStore>> {
-        Ok(if inner.with_view(&mut |_| Ok(()))? { inner } else { Arc::new(Self::new(inner, BYTES_MAX, is_full)) })
+    /// Returns the store itself if it has views.
+    pub(crate) fn wrap(inner: Arc<dyn KvStore>, shared: Arc<UndoShared>) -> Result<Arc<dyn KvStore>> {
+        Ok(if inner.with_view(&mut |_| Ok(()))? { inner } else { Arc::new(Self::new(inner, BYTES_MAX, shared)) })
     }
 
-    fn new(inner: Arc<dyn KvStore>, bytes_max: usize, is_full: Arc<AtomicBool>) -> Self {
-        Self { inner, writing: Mutex::default(), views: Mutex::default(), bytes_max, is_full }
+    fn new(inner: Arc<dyn KvStore>, bytes_max: usize, shared: Arc<UndoShared>) -> Self {
+        Self { inner, writing: Mutex::default(), views: Mutex::default(), bytes_max, shared }
     }
 
     /// Opens a view of `keys`, or of everything.
@@ -51,19 +63,25 @@ impl UndoStore {
         Open { store: self, view }
     }
 
-    /// The views share the values, so the oldest one accounts for most of the memory.
+    /// Spills the views that have grown, and waits for any that still holds too much. They share the values in memory.
     fn wait_for_room(&self) {
-        let full = || lock(&self.views).iter().find(|view| view.bytes() > self.bytes_max).cloned();
+        let full = || {
+            let views = lock(&self.views).clone();
+            if let Some(directory) = &*lock(&self.shared.directory) {
+                views.iter().for_each(|view| view.spill_above(self.bytes_max / 4, directory));
+            }
+            views.into_iter().find(|view| view.bytes() > self.bytes_max)
+        };
         let mut progress: Option<(u64, Instant)> = None;
         while let Some(view) = full() {
-            self.is_full.store(true, Ordering::Relaxed);
+            self.shared.is_full.store(true, Ordering::Relaxed);
             match progress.filter(|(reads, _)| *reads == view.reads()) {
                 Some((_, since)) if since.elapsed() >= IDLE_MAX => view.cancel(),
                 Some(_) => std::thread::sleep(Duration::from_millis(1)),
                 None => progress = Some((view.reads(), Instant::now())),
             }
         }
-        self.is_full.store(false, Ordering::Relaxed);
+        self.shared.is_full.store(false, Ordering::Relaxed);
     }
 
     /// Gives the open views a copy of their contents, or cancels them if that is too large, and then calls `replace`.
@@ -77,7 +95,7 @@ impl UndoStore {
             while bytes <= self.bytes_max
                 && let Some((key, value)) = scan.next_pair()?
             {
-                bytes += view::OVERHEAD_BYTES + key.len() + value.len();
+                bytes += replaced::OVERHEAD_BYTES + key.len() + value.len();
                 pairs.push((key, Some(value)));
             }
             views.iter().for_each(|view| if bytes <= self.bytes_max { view.detach(&pairs) } else { view.cancel() });

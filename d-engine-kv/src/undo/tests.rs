@@ -12,6 +12,8 @@ use super::*;
 enum Step {
     Write(Vec<(u8, Option<u8>)>),
     Replace(Vec<(u8, u8)>),
+    /// Moves the replaced values of all views to their files.
+    Spill,
     Open,
     Close,
     Read(Bound<[u8; 1]>, Bound<[u8; 1]>, usize, usize),
@@ -29,6 +31,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         8 => vec((key(), any::<Option<u8>>()), 0..30).prop_map(Step::Write),
         1 => btree_map(key(), any::<u8>(), 0..20).prop_map(|pairs| Step::Replace(pairs.into_iter().collect())),
+        4 => Just(Step::Spill),
         4 => Just(Step::Open),
         2 => Just(Step::Close),
         8 => (bound(), bound(), 0usize..30, 1usize..30).prop_map(|(start, end, limit, bytes)| Step::Read(start, end, limit, bytes)),
@@ -58,6 +61,13 @@ fn run(
             Step::Replace(pairs) => {
                 let pairs = || pairs.iter().map(|(key, value)| Ok((vec![*key].into(), vec![*value].into())));
                 ours.replace_all(&mut pairs()).and(real.replace_all(&mut pairs()))?;
+            }
+            Step::Spill => {
+                for view in &*lock(&ours.views) {
+                    view.get(&[0])?;
+                    view.spill_above(0, &std::env::temp_dir());
+                    assert_eq!(view.bytes(), 0);
+                }
             }
             Step::Open => {
                 ours.with_view(&mut |one| {
@@ -100,13 +110,41 @@ proptest! {
 }
 
 #[test]
-fn a_write_waits_while_a_view_holds_too_much() {
-    let store = store(1);
+fn writes_continue_beyond_the_memory_of_a_view_that_is_being_read() {
+    let (store, dir) = (store(1), tempfile::tempdir().unwrap());
+    *lock(&store.shared.directory) = Some(dir.path().into());
+    store.write(batch(&[(0, Some(0))])).unwrap();
     let open = store.open(None);
+    let before = store.scan(KeyRange::ALL, 9, Direction::Forward).unwrap();
+    for number in 1..100 {
+        store.write(batch(&[(0, Some(number)), (number, Some(number))])).unwrap();
+        assert_eq!(open.view.scan(KeyRange::ALL, 9, Direction::Forward).unwrap(), before);
+    }
+}
+
+#[test]
+fn a_view_that_is_not_being_read_gets_no_disk_space() {
+    let store = store(BYTES_MAX);
+    let open = store.open(None);
+    open.view.get(&[0]).unwrap();
+    let is_spilled = |key| {
+        store.write(batch(&[(key, Some(1))])).unwrap();
+        open.view.spill_above(0, &std::env::temp_dir());
+        open.view.bytes() == 0
+    };
+    assert_eq!([1, 2].map(is_spilled), [true, false]);
+}
+
+#[test]
+fn a_write_waits_while_a_view_holds_too_much_and_cannot_spill() {
+    let store = store(1);
+    *lock(&store.shared.directory) = Some("missing".into());
+    let open = store.open(None);
+    open.view.get(&[0]).unwrap();
     store.write(batch(&[(1, Some(1))])).unwrap();
     std::thread::scope(|scope| {
         scope.spawn(|| store.write(batch(&[(2, Some(2))])).unwrap());
-        while !store.is_full.load(Ordering::Relaxed) {
+        while !store.shared.is_full.load(Ordering::Relaxed) {
             std::thread::yield_now();
         }
         assert_eq!((open.view.get(&[1]).unwrap(), store.get(&[2]).unwrap()), (None, None));

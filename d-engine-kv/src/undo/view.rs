@@ -1,20 +1,21 @@
 //! The live store, with the values that have been replaced since the view was opened.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::ops::Bound;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use d_engine_core::sync::lock;
 use d_engine_core::{Direction, Error, KeyRange, KvStore, KvView, Result};
 
-/// The memory that a replaced pair occupies in addition to its key and value.
-pub(super) const OVERHEAD_BYTES: usize = 128;
+use super::replaced::Replaced;
+
 /// A scan that finds only new keys continues in growing steps, up to this many pairs.
 const STEP_MAX: usize = 1_024;
 /// A store without views may block writes during a scan.
 const CONGESTED_STEP_MAX: usize = 32;
+/// Writes get a turn after a scan has passed this many replaced keys.
+const REPLACED_STEP_MAX: usize = if cfg!(test) { 3 } else { 2_048 };
 
 pub(super) struct UndoView {
     store: Arc<dyn KvStore>,
@@ -26,10 +27,10 @@ pub(super) struct UndoView {
 
 #[derive(Default)]
 struct Past {
-    /// `None` for a key that did not exist.
-    replaced: BTreeMap<Bytes, Option<Bytes>>,
-    bytes: usize,
+    replaced: Replaced,
     reads: u64,
+    reads_at_spill: u64,
+    has_spill_failed: bool,
     /// `replaced` has all pairs, and the store is irrelevant.
     is_detached: bool,
     is_cancelled: bool,
@@ -41,7 +42,7 @@ impl UndoView {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        lock(&self.past).bytes
+        lock(&self.past).replaced.memory_bytes()
     }
 
     pub(super) fn reads(&self) -> u64 {
@@ -51,16 +52,20 @@ impl UndoView {
     /// Whether the view needs the current value of `key` before that is replaced.
     pub(super) fn lacks(&self, key: &Bytes) -> bool {
         let past = lock(&self.past);
-        self.covers(key) && !past.is_cancelled && !past.replaced.contains_key(key)
+        self.covers(key) && !past.is_cancelled && !past.replaced.is_in_memory(key)
     }
 
-    /// Records current values, except for the keys that have been replaced before.
+    /// Records current values, which count only for the keys that have not been replaced before.
     pub(super) fn keep(&self, current: &[(Bytes, Option<Bytes>)]) {
-        let Past { replaced, bytes, is_cancelled, .. } = &mut *lock(&self.past);
-        for (key, value) in current.iter().filter(|(key, _)| !*is_cancelled && self.covers(key)) {
-            if let Entry::Vacant(entry) = replaced.entry(key.clone()) {
-                *bytes += OVERHEAD_BYTES + key.len() + entry.insert(value.clone()).as_ref().map_or(0, Bytes::len);
-            }
+        let Past { replaced, is_cancelled, .. } = &mut *lock(&self.past);
+        current.iter().filter(|(key, _)| !*is_cancelled && self.covers(key)).for_each(|pair| replaced.add(pair));
+    }
+
+    /// Moves the replaced values to a file if they exceed `bytes`. A view that is not being read gets no disk space.
+    pub(super) fn spill_above(&self, bytes: usize, directory: &Path) {
+        let mut past = lock(&self.past);
+        if past.replaced.memory_bytes() > bytes && past.reads > past.reads_at_spill && !past.has_spill_failed {
+            (past.has_spill_failed, past.reads_at_spill) = (past.replaced.spill(directory).is_err(), past.reads);
         }
     }
 
@@ -70,7 +75,7 @@ impl UndoView {
         lock(&self.past).is_detached = true;
     }
 
-    /// Frees the memory, and fails all further reads.
+    /// Frees the memory and the file, and fails all further reads.
     pub(super) fn cancel(&self) {
         *lock(&self.past) = Past { is_cancelled: true, ..Past::default() };
     }
@@ -78,7 +83,7 @@ impl UndoView {
     /// Turns a value that was just read from the store into that of the view.
     pub(super) fn undo(&self, key: &[u8], live: Option<Bytes>) -> Result<Option<Bytes>> {
         let past = self.past()?;
-        Ok(past.replaced.get(key).map_or(live.filter(|_| !past.is_detached), Clone::clone))
+        Ok(past.replaced.get(key)?.map_or(live.filter(|_| !past.is_detached), |(_, value)| value))
     }
 
     fn covers(&self, key: &Bytes) -> bool {
@@ -129,16 +134,17 @@ impl KvView for UndoView {
             if let Some(key) = &last {
                 *(if is_forward { &mut rest.end } else { &mut rest.start }) = Bound::Included(key);
             }
-            let mut replaced = past.replaced.range::<[u8], _>((rest.start, rest.end));
-            let mut old =
-                std::iter::from_fn(|| if is_forward { replaced.next() } else { replaced.next_back() }).peekable();
-            let mut live = page.into_iter().peekable();
-            while old.peek().is_some() || live.peek().is_some() {
+            let mut next_old = past.replaced.range(rest, direction)?;
+            let (mut old, mut live) = (next_old()?, page.into_iter().peekable());
+            let (mut visited, mut paused_at) = (0, None);
+            while paused_at.is_none() && (old.is_some() || live.peek().is_some()) {
                 let is_next = |key: &Bytes, other: &Bytes| if is_forward { key <= other } else { key >= other };
-                let pair = match old.next_if(|(key, _)| live.peek().is_none_or(|(other, _)| is_next(key, other))) {
+                let pair = match old.take_if(|(key, _)| live.peek().is_none_or(|(other, _)| is_next(key, other))) {
                     Some((key, value)) => {
-                        live.next_if(|(other, _)| other == key);
-                        value.clone().map(|value| (key.clone(), value))
+                        live.next_if(|(other, _)| *other == key);
+                        (old, visited) = (next_old()?, visited + 1);
+                        paused_at = (visited == REPLACED_STEP_MAX).then(|| key.clone());
+                        value.map(|value| (key, value))
                     }
                     None => live.next(),
                 };
@@ -147,6 +153,8 @@ impl KvView for UndoView {
                     return Ok(found);
                 }
             }
+            drop(next_old);
+            let last = paused_at.or(last);
             if last.is_none() {
                 return Ok(found);
             }
