@@ -57,7 +57,7 @@ impl Spill {
     pub(super) fn append(&mut self, pairs: &BTreeMap<Bytes, Option<Bytes>>) -> io::Result<()> {
         let end = self.file.seek(SeekFrom::End(0))?;
         if !self.has_room(end)? {
-            return Err(io::ErrorKind::StorageFull.into());
+            return Err(io::Error::other("it has reached its maximum size, or its share of the free disk space"));
         }
         let blocks = self.write_run(end, pairs).inspect_err(|_| _ = self.file.set_len(end))?;
         self.runs.push(Run { blocks, cached: RefCell::default() });

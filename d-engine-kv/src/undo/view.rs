@@ -65,7 +65,15 @@ impl UndoView {
     pub(super) fn spill_above(&self, bytes: usize, directory: &Path) {
         let mut past = lock(&self.past);
         if past.replaced.memory_bytes() > bytes && past.reads > past.reads_at_spill && !past.has_spill_failed {
-            (past.has_spill_failed, past.reads_at_spill) = (past.replaced.spill(directory).is_err(), past.reads);
+            past.reads_at_spill = past.reads;
+            if let Err(error) = past.replaced.spill(directory) {
+                past.has_spill_failed = true;
+                tracing::warn!(
+                    directory = %directory.display(),
+                    %error,
+                    "could not extend the temporary file of a snapshot or long read; writes may wait until it finishes"
+                );
+            }
         }
     }
 
