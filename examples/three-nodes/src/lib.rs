@@ -35,9 +35,9 @@ pub fn member(id: u64, peers: &[(u64, String)], data: &Path) -> Result<NodeConfi
 /// Starts a node whose log and data may come from different backends.
 ///
 /// # Errors
-/// What keeps the node from starting.
+/// If the node cannot start.
 pub async fn start(config: NodeConfig, log: impl StorageEngine, data: impl KvStore) -> Result<Node> {
-    let machine = KvStateMachine::new(data)?;
+    let machine = KvStateMachine::new(data)?.with_scratch_directory(&config.node.data_dir);
     Ok(Node::builder(config).storage_engine(Arc::new(log)).state_machine(Arc::new(machine)).start().await?)
 }
 
