@@ -208,3 +208,26 @@ async fn the_reads_of_one_client_overlap() {
     let (reads, ()) = tokio::join!(join_all((0..100).map(|_| client.get("k"))), heal);
     assert!(reads.into_iter().all(|read| read.unwrap().value.unwrap() == "v"));
 }
+
+#[tokio::test]
+async fn writes_overtake_a_slow_snapshot_by_more_than_its_view_keeps_in_memory() {
+    let (server, dir) = (Server::new(false), tempfile::tempdir().unwrap());
+    let node = alone(&server, dir.path(), 120_000).await;
+    for key in 0..160 {
+        node.put(key.to_string(), vec![0; 512 << 10]).await.unwrap();
+    }
+    server.allow_snapshot_scans(Some(0));
+    let overwrite = async {
+        for key in 0..160 {
+            if key % 16 == 0 {
+                server.allow_snapshot_scans(Some(1));
+                until("the snapshot scans", || server.state().snapshot_scans == Some(0)).await;
+            }
+            node.put(key.to_string(), "new").await.unwrap();
+        }
+        until("the snapshot still waits for the store", || server.state().hanging > 0).await;
+        server.allow_snapshot_scans(None);
+    };
+    let (snapshot, ()) = tokio::join!(node.snapshot(), overwrite);
+    assert!(snapshot.unwrap().index + 160 <= node.status().last);
+}

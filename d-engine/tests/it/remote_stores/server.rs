@@ -42,6 +42,8 @@ pub(super) struct State {
     /// Methods that were called on the runtime's worker, or outside the runtime.
     pub(super) misplaced: BTreeSet<&'static str>,
     pub(super) hanging: usize,
+    /// The number of scans after which a snapshot hangs.
+    pub(super) snapshot_scans: Option<usize>,
 }
 
 static SERVERS: Mutex<Vec<Arc<Server>>> = Mutex::new(Vec::new());
@@ -78,6 +80,11 @@ impl Server {
         self.healed.notify_all();
     }
 
+    pub(super) fn allow_snapshot_scans(&self, scans: Option<usize>) {
+        self.state().snapshot_scans = scans;
+        self.healed.notify_all();
+    }
+
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap()
     }
@@ -90,10 +97,14 @@ impl Server {
             return Ok(Ok(()));
         }
         state.hanging += 1;
-        let hangs = |state: &mut State| matches!(state.plan, Some((Fault::Hang, _)));
+        let is_snapshot_scan = method == "kv.scan" && thread::current().name() == Some("kv-snapshot");
+        let hangs = |state: &mut State| {
+            matches!(state.plan, Some((Fault::Hang, _))) || is_snapshot_scan && state.snapshot_scans == Some(0)
+        };
         // The limit lets a failed test end.
         state = self.healed.wait_timeout_while(state, Duration::from_secs(60), hangs).unwrap().0;
         state.hanging -= 1;
+        state.snapshot_scans = state.snapshot_scans.map(|scans| scans.saturating_sub(is_snapshot_scan.into()));
         let State { plan: Some((fault, random)), countdowns, faulted, .. } = &mut *state else { return Ok(Ok(())) };
         let (fault, calls) = (*fault, if faulted.contains(method) { random.i32(1..12) } else { 1 });
         let countdown = countdowns.entry(method).or_insert(calls);
