@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::Setup;
 use super::outage::Outage;
-use super::process::{say_to_parent, wait_for_word};
+use super::process::{SILENCE_MAX, report_progress, say_to_parent, wait_for_word};
 use super::subject::Subject;
 use crate::model::{Checked, is_quick};
 use crate::suite::law::Why;
@@ -25,7 +25,10 @@ pub(super) async fn check<S: Subject>(setup: &Setup<'_, S>, outage: &mut Outage)
         let mut possible = vec![state.clone()];
         possible.extend(subject.effects(&state, &call));
         let mut writer = setup.job_writer("largest", &dir, &state, 0)?;
+        // This write costs an unoptimised store seconds of CPU time, while other laws compete for the cores.
+        writer.silence_max = 3 * SILENCE_MAX;
         writer.wait_for("end")?;
+        report_progress("making the largest write");
         let started = Instant::now();
         writer.resume()?;
         let when = if round == 0 {

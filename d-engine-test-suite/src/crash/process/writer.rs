@@ -22,6 +22,8 @@ pub(crate) struct Writer<'a, S: Subject> {
     why: Why,
     /// What the process said when a call of it failed.
     pub(crate) failure: Option<String>,
+    /// How long one call may take before the process counts as hanging.
+    pub(crate) silence_max: Duration,
 }
 
 /// Which calls a writing process makes: a style and how many; `u64::MAX` until it is killed. After each phase it waits.
@@ -83,13 +85,13 @@ impl<'a, S: Subject> Writer<'a, S> {
     /// A process that does another job, but tells of its calls in the same way.
     pub(crate) fn watching(setup: &'a Setup<'_, S>, process: Process, state: &S::State, seed: u64) -> Self {
         let history = History::new(&setup.subject, state.clone(), seed, setup.durable_writes);
-        Self { process, history, durable: 0, certain: None, why: setup.why, failure: None }
+        Self { process, history, durable: 0, certain: None, why: setup.why, failure: None, silence_max: SILENCE_MAX }
     }
 
     /// Waits until the process says the word; the text after it.
     pub(crate) fn wait_for(&mut self, word: &str) -> Result<String, Violation> {
         loop {
-            match self.hear(SILENCE_MAX)? {
+            match self.hear(self.silence_max)? {
                 Said::Line(line) => {
                     if let Some(rest) = line.strip_prefix(word) {
                         return Ok(rest.trim_start_matches(crate::crash::process::FIELD).to_owned());
@@ -204,7 +206,7 @@ impl<'a, S: Subject> Writer<'a, S> {
     }
 
     pub(crate) fn hangs(&self) -> Violation {
-        let found = format!("no output for {} s", SILENCE_MAX.as_secs());
+        let found = format!("no output for {} s", self.silence_max.as_secs());
         self.why.violation("the writer process makes progress", found)
     }
 }
