@@ -49,6 +49,7 @@ mod seed;
 mod sessions;
 mod snapshot;
 mod snapshot_search;
+mod space;
 mod sparing;
 mod tables;
 mod threads;

@@ -30,9 +30,8 @@ impl Sparing {
 
     #[cfg(unix)]
     fn check_room(&self, bytes: usize) -> io::Result<()> {
-        let Ok(space) = rustix::fs::fstatvfs(&self.file) else { return Ok(()) };
-        let [free, total] = [space.f_bavail, space.f_blocks].map(|blocks| blocks.saturating_mul(space.f_frsize));
-        let has_room = total == 0 || free >= bytes as u64 + (total / 32).min(SPARED_BYTES_MAX);
+        let Some(space) = crate::space::Space::around(&self.file) else { return Ok(()) };
+        let has_room = space.free >= bytes as u64 + (space.total / 32).min(SPARED_BYTES_MAX);
         if has_room { Ok(()) } else { Err(rustix::io::Errno::NOSPC.into()) }
     }
 }

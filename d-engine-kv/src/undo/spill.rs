@@ -14,6 +14,8 @@ use std::sync::Arc;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use d_engine_core::{Direction, KeyRange};
 
+use crate::space::Space;
+
 /// Each read consults every run. This also bounds the size of the file.
 const RUNS_MAX: usize = 128;
 const BLOCK_BYTES: usize = if cfg!(test) { 64 } else { 16 << 10 };
@@ -56,7 +58,7 @@ impl Spill {
     /// Adds a run. After an error, the earlier runs are still readable.
     pub(super) fn append(&mut self, pairs: &BTreeMap<Bytes, Option<Bytes>>) -> io::Result<()> {
         let end = self.file.seek(SeekFrom::End(0))?;
-        if !self.has_room(end)? {
+        if !self.has_room(end) {
             return Err(io::Error::other("it has reached its maximum size, or its share of the free disk space"));
         }
         let blocks = self.write_run(end, pairs).inspect_err(|_| _ = self.file.set_len(end))?;
@@ -124,24 +126,17 @@ impl Spill {
         Ok(entries)
     }
 
-    fn has_room(&self, file_bytes: u64) -> io::Result<bool> {
+    fn has_room(&self, file_bytes: u64) -> bool {
         let blocks = self.runs.iter().flat_map(|run| &run.blocks);
         let index_bytes: usize = blocks.map(|block| size_of::<Block>() + block.first.len() + block.last.len()).sum();
-        Ok(self.runs.len() < RUNS_MAX && index_bytes < INDEX_BYTES_MAX && file_bytes < self.file_bytes_max()?)
+        self.runs.len() < RUNS_MAX && index_bytes < INDEX_BYTES_MAX && file_bytes < self.file_bytes_max()
     }
 
     /// Leaves the node's margin of free space, and most of the rest, to the log, the store and the snapshot.
-    #[cfg(unix)]
-    fn file_bytes_max(&self) -> io::Result<u64> {
+    fn file_bytes_max(&self) -> u64 {
         const MARGIN_BYTES: u64 = 512 << 20;
-        let space = rustix::fs::fstatvfs(&self.file)?;
-        Ok(space.f_bavail.saturating_mul(space.f_frsize).saturating_sub(MARGIN_BYTES) / 8)
-    }
-
-    /// The free space is not known on Windows.
-    #[cfg(windows)]
-    fn file_bytes_max(&self) -> io::Result<u64> {
-        Ok(64 << 20)
+        const BYTES_IF_UNKNOWN: u64 = 64 << 20;
+        Space::around(&self.file).map_or(BYTES_IF_UNKNOWN, |space| space.free.saturating_sub(MARGIN_BYTES) / 8)
     }
 }
 
@@ -210,6 +205,13 @@ mod tests {
                 (Spill::create(&std::env::temp_dir()).unwrap(), [(vec![0; key_bytes].into(), None)].into());
             assert_eq!((0..2 * RUNS_MAX).filter(|_| spill.append(&pairs).is_ok()).count(), runs);
         }
-        assert!(!Spill::create(&std::env::temp_dir()).unwrap().has_room(u64::MAX).unwrap());
+        assert!(!Spill::create(&std::env::temp_dir()).unwrap().has_room(u64::MAX));
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_file_system_that_reports_no_size_is_not_full() {
+        let spill = Spill { file: File::open("/proc/self/stat").unwrap(), runs: Vec::new() };
+        assert_eq!([0, u64::MAX].map(|bytes| spill.has_room(bytes)), [true, false]);
     }
 }
