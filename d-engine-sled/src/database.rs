@@ -332,8 +332,23 @@ fn open_sled(dir: &Path, cache_bytes: u64) -> Result<Db> {
         Err(panic) => {
             let said = panic.downcast_ref::<String>().map(String::as_str);
             let said = said.or(panic.downcast_ref::<&str>().copied()).unwrap_or("nothing");
-            Err(Error::corrupt(format!("{}: sled panicked while opening the database: {said}", dir.display())))
+            Err(name_panic(dir, said))
         }
+    }
+}
+
+/// sled panics on damaged files, but also if it cannot allocate memory or start a thread, which must not trigger a repair.
+fn name_panic(dir: &Path, message: &str) -> Error {
+    let cause = if message.starts_with("failed to allocate") {
+        io::ErrorKind::OutOfMemory.into()
+    } else {
+        original(io::Error::other(message))
+    };
+    match cause.kind() {
+        io::ErrorKind::OutOfMemory | io::ErrorKind::WouldBlock => {
+            Error::io(format!("opening {}", dir.display()), cause)
+        }
+        _ => Error::corrupt(format!("{}: sled panicked while opening the database: {message}", dir.display())),
     }
 }
 
@@ -389,5 +404,14 @@ mod tests {
         let full = || io::Error::from(rustix::io::Errno::NOSPC);
         let copied = sled::Error::Io(full()).clone().clone();
         assert_eq!(name_error("writing", copied).to_string(), format!("writing: {}", full()));
+    }
+
+    #[test]
+    fn a_panic_for_lack_of_memory_or_threads_is_not_corruption() {
+        let no_thread =
+            format!("called `Result::unwrap()` on an `Err` value: {:?}", io::Error::from(rustix::io::Errno::AGAIN));
+        let messages = ["failed to allocate critical IO buffer", &no_thread, "failed to traverse index"];
+        let is_corrupt = |message| matches!(name_panic(Path::new("data"), message), Error::Corrupt { .. });
+        assert_eq!(messages.map(is_corrupt), [false, false, true]);
     }
 }
