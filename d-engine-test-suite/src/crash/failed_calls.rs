@@ -11,7 +11,7 @@ use super::process::writer::Writer;
 use super::strace::expect_strace;
 use super::{CrashLaw, Setup};
 use crate::crash::files::files_below;
-use crate::crash::process::{SILENCE_MAX, Said, say_to_parent};
+use crate::crash::process::{Said, say_to_parent};
 use crate::crash::subject::{History, Style, Subject};
 use crate::reopen::open_patiently;
 use crate::suite::law::{Early, Outcome, Violation, held, not_checked};
@@ -162,7 +162,7 @@ fn start<'a, S: Subject>(
 fn hear_out<S: Subject>(writer: &mut Writer<'_, S>, what: &str) -> Result<bool, Violation> {
     let mut ended = false;
     loop {
-        match writer.hear(SILENCE_MAX)? {
+        match writer.hear(writer.silence_max)? {
             Said::Line(line) if line == "end" => ended = true,
             Said::Line(line) => match line.strip_prefix("alive") {
                 Some(call) => {
