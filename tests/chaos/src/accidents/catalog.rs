@@ -271,7 +271,9 @@ fn uncover_and_reboot(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
 }
 
 fn limit_memory(machine: &mut Machine, mib: Option<u64>) -> io::Result<()> {
-    machine.memory_mib = mib;
+    // The limit also counts the thread stacks and buffers that sled reserves without touching them.
+    let reserved_mib = if machine.flags.iter().any(|flag| flag == "--engine=sled") { 48 } else { 0 };
+    machine.memory_mib = mib.map(|mib| mib + reserved_mib);
     machine.stop()
 }
 
