@@ -202,7 +202,7 @@ fn run_task() -> Result<(), Failed> {
         Task::Upgrade(Forwarded { arguments }) => upgrade::upgrade(&arguments),
         Task::Semver { crates } => semver::check(&crates),
         Task::Chaos(Forwarded { arguments }) => chaos("chaos", &arguments),
-        Task::BadTraffic(Forwarded { arguments }) => chaos("bad-traffic", &arguments),
+        Task::BadTraffic(Forwarded { arguments }) => bad_traffic(arguments),
         Task::Bench(benchmark) => bench::bench(&benchmark),
     }
 }
@@ -250,6 +250,15 @@ fn raft_example(example: &str, profile: &[&str], arguments: &[String]) -> Result
     let run: Vec<_> = run.chain(arguments.iter().map(String::as_str)).collect();
     // The example has printed its findings, or what is wrong with its arguments.
     cargo(&run).map_err(|_| Failed::Reported)
+}
+
+/// Measures a release build, unless the arguments name a program. Unoptimised HTTP/2 code would saturate a small machine.
+fn bad_traffic(mut arguments: Vec<String>) -> Result<(), Failed> {
+    if !arguments.iter().any(|argument| matches!(argument.split('=').next(), Some("--program" | "--help" | "-h"))) {
+        cargo(&["build", "--release", "--locked", "-p", "d-engine-cli", "--bin", "d-engine"])?;
+        arguments.push(format!("--program={}", target()?.join("release/d-engine").display()));
+    }
+    chaos("bad-traffic", &arguments)
 }
 
 /// Runs a program of the crate d-engine-chaos with debug builds, whose assertions are on. It expects the binary in its own

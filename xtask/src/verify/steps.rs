@@ -275,11 +275,11 @@ pub(super) const STEPS: &[Step] = &[
             "--locked -p unify-features -p d-engine-raft --test=it --config=env.D_ENGINE_SEEDS='1000' -- simulation::",
         ),
     ),
-    built(
+    step(
         Soak,
         "bad-traffic",
         "garbage, floods and slow requests hardly affect a well-behaved client",
-        Programs(&["bad-traffic --json --seconds 3"]),
+        Xtask("bad-traffic --json --seconds 3"),
     ),
     built(Soak, "upgrade", "rolling upgrade under load from each released version", Xtask("upgrade --json"))
         .with(HISTORY),
