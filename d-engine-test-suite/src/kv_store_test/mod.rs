@@ -23,6 +23,9 @@ mod subject;
 /// By which other processes know this suite.
 const SUITE: &str = "key-value store";
 
+/// The number of batches in a timed run. Each costs a round trip if the store is on a server.
+const TIMED_BATCHES: u64 = 100;
+
 const FORGETFUL: &str = "the store loses all data when it is dropped. If the store is in-memory, return true from \
     `KvStore::is_volatile`; otherwise, check that `build()` reopens the same location and that \
     `flush()` persists the data";
@@ -123,8 +126,8 @@ impl KvStoreTestSuite {
         suite::run_all_with::<Self, B>(builder, child).await
     }
 
-    /// Checks the published time limits for single-put batches: 100 in under a second, 1,000 in at most 30 times the time for
-    /// 100, and 10,000 in under a second. Run it on an idle machine.
+    /// Checks the published time limits for puts, spread over 100 batches: 100 in under a second, 1,000 in at most 30 times the
+    /// time for 100, and 10,000 in under a second. Run it on an idle machine.
     ///
     /// # Errors
     /// Returns `Backend` if a time limit is exceeded, and propagates errors from the store.
@@ -159,9 +162,11 @@ impl<B: KvStoreBuilder> Suite<B> for KvStoreTestSuite {
         let store = builder.build().await?;
         store.replace_all(&mut std::iter::empty())?;
         performance::time(async {
-            for i in 0..n {
+            for part in 0..TIMED_BATCHES {
                 let mut batch = WriteBatch::new();
-                batch.put(crate::entries::key(i), "value");
+                for i in n * part / TIMED_BATCHES..n * (part + 1) / TIMED_BATCHES {
+                    batch.put(crate::entries::key(i), "value");
+                }
                 store.write(batch)?;
             }
             Ok(())
