@@ -39,7 +39,7 @@ pub(crate) enum Member {
         /// Address at which peers and clients reach the new member
         #[arg(value_name = "HOST:PORT")]
         address: String,
-        /// Adds the node as a non-voting learner
+        /// Adds the node as a non-voting learner. A node that joins automatically is still promoted, unless it sets cluster.learner
         #[arg(long)]
         learner: bool,
         #[command(flatten)]
@@ -116,7 +116,7 @@ pub(crate) async fn member(command: Member) -> Result<(), Failure> {
     }
 }
 
-/// Adds a member; if it is to vote, shows how it catches up until it does.
+/// Adds a member. If it is meant to vote, shows its progress until it is promoted.
 async fn add(client: &ClientArguments, node: u64, operation: Operation, votes: bool) -> Result<(), Failure> {
     let connection = client.connect()?;
     let began = Instant::now();
@@ -131,16 +131,7 @@ async fn add(client: &ClientArguments, node: u64, operation: Operation, votes: b
         }
     };
     if !votes {
-        // A node that has added itself is promoted, whatever this command asks for.
-        let status = status_of_leader(&connection).await?;
-        if status.members.iter().any(|member| member.node == node && !member.is_learner()) {
-            let why = format!(
-                "node {node} is already a voter. To make it a learner, remove it, and restart it with an empty data \
-                 directory and --set cluster.learner=true"
-            );
-            return Err(Failure::new(why).next(format!("d-engine member remove {node}")));
-        }
-        print_done(client.output, &format!("node {node} is a learner"), added.index);
+        print_kind(client, &connection, node, added.index).await;
         return Ok(());
     }
     print_error(format_args!("node {node} is a learner and is catching up"));
@@ -176,6 +167,27 @@ async fn add(client: &ClientArguments, node: u64, operation: Operation, votes: b
         }
         tokio::time::sleep(POLL).await;
     }
+}
+
+/// Reports whether a member that was added as a learner is one: a node that joined automatically may already vote. The addition
+/// has committed, so nothing here fails the command.
+async fn print_kind(client: &ClientArguments, connection: &Client, node: u64, index: u64) {
+    let kind = match connection.confirmed_status().await {
+        Ok(status) if status.members.iter().any(|member| member.node == node && !member.is_learner()) => {
+            let remove = client.with_endpoints(format!("d-engine member remove {node}"));
+            print_error(format_args!(
+                "warning: --learner does not demote a voter. To make node {node} a learner, run `{remove}`, and restart \
+                 the node with an empty data directory and --set cluster.learner=true"
+            ));
+            "already a voter"
+        }
+        Ok(_) => "a learner",
+        Err(error) => {
+            print_error(format_args!("warning: cannot check whether node {node} votes: {error}"));
+            "a member"
+        }
+    };
+    print_done(client.output, &format!("node {node} is {kind}"), index);
 }
 
 /// How far a member is, in percent.

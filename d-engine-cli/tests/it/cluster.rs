@@ -43,6 +43,31 @@ fn nodes_join_lead_and_leave_by_commands() {
 }
 
 #[test]
+fn adding_a_learner_succeeds_and_reports_whether_the_node_votes() {
+    let dir = tempfile::tempdir().unwrap();
+    let one = Server::alone(&dir.path().join("n1"));
+    let add = |node: &Server| one.run(&["member", "add", "2", &node.address, "--learner", "--timeout", "30"]);
+    let count = |kind: &str| one.run(&["member", "list", "-o", "plain"]).out.matches(kind).count();
+
+    let voter = Server::start(&dir.path().join("voter"), 2, &free_address(), &["--join", &one.address]);
+    eventually("node 2 votes", || count("\tvoter\t") == 2);
+    let added = add(&voter);
+    let warning = added.err.clone();
+    assert_eq!(added.ok(), "node 2 is already a voter");
+    assert!(warning.contains("member remove 2") && warning.contains("--set cluster.learner=true"), "{warning}");
+
+    // The steps that the warning recommends.
+    one.run(&["member", "remove", "2", "--timeout", "30"]).ok();
+    drop(voter);
+    let flags = ["--join", &one.address, "--set", "cluster.learner=true"];
+    let learner = Server::start(&dir.path().join("learner"), 2, &free_address(), &flags);
+    eventually("node 2 is a learner", || count("\tlearner\t") == 1);
+    let added = add(&learner);
+    assert_eq!(added.err, "");
+    assert_eq!(added.ok(), "node 2 is a learner");
+}
+
+#[test]
 fn a_node_that_answers_and_takes_no_part_does_not_count() {
     let mut cluster = Cluster::start();
     assert_eq!(cluster.servers.remove(2).terminate(), 0);
