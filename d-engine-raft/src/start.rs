@@ -147,6 +147,11 @@ const ADVICE: &str = "Nothing was changed. Do not restore an older copy of the d
     acknowledged entries. \
     The cluster remains available without this node as long as a majority of the voters is running";
 
+/// Advice for a log that may still exist elsewhere.
+const LOG_ADVICE: &str = "Mount the log's volume or connect its database, and start the node again. If the log is lost, \
+    set repair.automatic = true, or empty the data directory and run `d-engine member replace`. If no majority is left, \
+    salvage the state with `d-engine recover`";
+
 /// The reason why a node cannot start from its data directory. The directory has not been changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -240,13 +245,20 @@ pub enum StartError {
     /// The configuration is invalid.
     #[error("{0}")]
     Config(String),
+    /// Other files in the data directory show that the log or the hard state once held more.
+    #[error("{why}. {advice}", advice = LOG_ADVICE)]
+    LogIncomplete {
+        /// What is missing, and the file that shows it.
+        why: String,
+    },
 }
 
 impl StartError {
     /// Returns the message without the advice for an operator.
     pub fn cause(&self) -> String {
         let message = self.to_string();
-        message.strip_suffix(ADVICE).map_or(&*message, |cause| cause.trim_end_matches(['.', ' '])).to_owned()
+        let cause = message.strip_suffix(ADVICE).or(message.strip_suffix(LOG_ADVICE));
+        cause.map_or(&*message, |cause| cause.trim_end_matches(['.', ' '])).to_owned()
     }
 }
 

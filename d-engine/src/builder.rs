@@ -307,6 +307,7 @@ impl Assembled {
                 let (closed, store_dirs) = (parts.closed(), parts.store_dirs.clone());
                 let (storage, machine) = parts.finish(&config)?;
                 let started = async {
+                    crate::lifecycle::belonging::admit_empty_log(&config.node.data_dir, &storage).await?;
                     let mut setup = Setup {
                         config: config.clone(),
                         layout: crate::standing::Layout::of(&config),

@@ -7,7 +7,7 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use crate::StartupError;
-use crate::file_names::{KV, MACHINE, Role, SEAL, role_of};
+use crate::file_names::{KV, LOG, MACHINE, Role, SEAL, role_of};
 use crate::util::text::is_utf16;
 
 const DATA_EXTENSIONS: &[&str] = &["db", "mdb", "redb", "sqlite", "sqlite3", "sst", "wal"];
@@ -28,7 +28,8 @@ pub(crate) fn check_unused(dir: &Path, backend: &str, is_shared: bool) -> Result
     let has_run = dir.join(MACHINE).exists();
     let searched =
         if is_shared && !has_run && !dir.join("snapshots").exists() { dir.join("log") } else { dir.to_path_buf() };
-    match find_data(searched).or_else(|| has_run.then(|| dir.join(MACHINE))) {
+    let has_other_log = has_run && !super::traces::has_no_files(dir, LOG);
+    match find_data(searched).or_else(|| has_other_log.then(|| dir.join(MACHINE))) {
         Some(found) => Err(StartupError::UnknownContents {
             path: dir.display().to_string(),
             found: found.strip_prefix(dir).unwrap_or(&found).display().to_string(),
@@ -122,7 +123,7 @@ mod tests {
         for name in ["raft.redb", "member/snap/db", "log/00001", "data.bin"] {
             assert_eq!(found(&[(name, b"\0\x01")], false).as_deref(), Some(name));
         }
-        assert_eq!(found(&[(MACHINE, b"key-value")], true).as_deref(), Some(MACHINE));
+        assert_eq!(found(&[(MACHINE, b"key-value"), ("log/SCHEMA", b"name")], true).as_deref(), Some(MACHINE));
     }
 
     #[test]

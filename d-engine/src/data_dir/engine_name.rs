@@ -10,6 +10,7 @@ use d_engine_core::{Error, Result};
 
 use crate::config::Engine;
 pub(crate) use crate::file_names::ENGINE;
+use crate::file_names::KV;
 use crate::util::fs::{io_error, make_dir_all, private, replace, sync_dir, write_synced};
 
 /// The subdirectories of `log` that identify the engine of a directory without a label.
@@ -35,6 +36,8 @@ fn by_layout(log: &Path) -> Option<Engine> {
         // The sled and redb backends each add a marker to the file log.
         Engine::File if log.join("FORMAT").exists() => Some(Engine::Sled),
         Engine::File if log.join("store").exists() => Some(Engine::Other("redb")),
+        // The RocksDB backend adds none, but has this file in its store.
+        Engine::File if log.with_file_name(KV).join("GENERATION").exists() => Some(Engine::Rocksdb),
         engine => Some(engine),
     }
 }

@@ -14,4 +14,5 @@ pub(crate) mod restore_marker;
 pub(crate) mod seal;
 pub(crate) mod second_cluster;
 pub(crate) mod stale;
+pub(crate) mod traces;
 pub(crate) mod volume;

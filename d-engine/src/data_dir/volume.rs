@@ -32,6 +32,11 @@ pub(crate) fn is_volume(store: &Path) -> bool {
     cfg!(unix) && target.is_dir() && !target.starts_with(&dir) && !dir.starts_with(&target)
 }
 
+/// Whether `store` is a symbolic link whose target is missing.
+pub(crate) fn is_dangling(store: &Path) -> bool {
+    store.is_symlink() && !store.exists()
+}
+
 /// Returns a path on the file system that holds the store `name` of the data directory `dir`.
 pub(crate) fn place_of(dir: &Path, name: &str) -> PathBuf {
     Some(dir.join(name)).filter(|store| store.is_dir()).unwrap_or_else(|| dir.to_path_buf())

@@ -1,18 +1,39 @@
 //! Verifies at startup that the data directory, its stores and the configuration all belong to one cluster.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use d_engine_core::{Error, MetaStore, Remedy, StateMachine};
 
 use crate::StartupError;
+use crate::backend::Storage;
 use crate::damage::unless_panic;
 use crate::data_dir::identity_file::{Expected, check_cluster};
-use crate::data_dir::second_cluster;
+use crate::data_dir::traces::{self, Log};
+use crate::data_dir::{restore_marker, second_cluster};
+use crate::error::{StartupStep, blocking};
 
 const REBUILD: Remedy = Remedy(
     "move the subdirectory kv out of the data directory, or start the node with repair.automatic = true. The node then \
      rebuilds its state from its snapshot and log",
 );
+
+/// Refuses an empty log in a directory that has had another one. This precedes the decision to found or join a cluster.
+pub(crate) async fn admit_empty_log(dir: &Path, storage: &Storage) -> Result<(), StartupError> {
+    if storage.is_volatile || storage.log.last_index() > 0 {
+        return Ok(());
+    }
+    let dir = dir.to_path_buf();
+    let meta = Arc::clone(&storage.meta);
+    let step = StartupStep::ReadingHardState;
+    blocking(step.phrase(), move || {
+        // An interrupted restore has a snapshot and no log too.
+        restore_marker::check(&dir)?;
+        let hard_state = unless_panic(&dir, || meta.load_hard_state()).map_err(step.failed())?;
+        traces::check(&dir, Log::Empty(hard_state))
+    })
+    .await
+}
 
 /// Refuses the directory of an unexpected cluster, or of one that was founded next to an older one. Blocks.
 pub(crate) fn admit(dir: &Path, meta: &dyn MetaStore, expected: Option<&Expected>) -> Result<(), StartupError> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use d_engine_api::PartNames;
 use d_engine_core::command::unix_time_ms;
 use d_engine_core::{Error, HardState, LogStore, LogSummary, MetaStore, StateMachine};
-use d_engine_raft::{Boot, Driver, Input, Restored, Resume};
+use d_engine_raft::{Boot, Driver, Input, Restored, Resume, StartError};
 use tokio::runtime::Handle;
 
 use super::belonging::claim_state;
@@ -22,6 +22,8 @@ use crate::{NodeConfig, StartupError};
 /// A consensus core that is ready to run.
 pub(crate) struct Recovered {
     pub(crate) core: Driver,
+    /// As it was stored. A new directory has none.
+    pub(crate) hard_state: Option<HardState>,
     pub(crate) snapshots: Arc<SnapshotStore>,
     /// The last entry that the state machine has applied, and the configuration as of it.
     pub(crate) applied: Label,
@@ -79,6 +81,10 @@ pub(crate) fn recover(
             // A cluster exists, so this directory must not found another one.
             (raft.join, raft.founders) = (true, Vec::new());
         }
+        restored.check(&raft)?;
+        if !stores.log.is_in_doubt() {
+            check_reaches_snapshot(dir, &restored)?;
+        }
         let access_floor =
             Arc::new(super::access_replay::restore(config, stores, &mut restored, &names, stage, runtime));
         let applied = label(&restored);
@@ -91,13 +97,21 @@ pub(crate) fn recover(
             );
             core.handle(clock.now(), Input::LogInDoubt);
         }
-        Ok(Recovered { core, snapshots, applied, access_floor, names, is_name_missing, repair })
+        Ok(Recovered { core, hard_state, snapshots, applied, access_floor, names, is_name_missing, repair })
     };
     recover().inspect_err(|_| {
         if let Err(error) = stores.machine.stop() {
             tracing::warn!(%error, "the state machine did not stop cleanly");
         }
     })
+}
+
+/// Refuses an older copy of the log. After a crash, the state may be too old to reveal it.
+fn check_reaches_snapshot(dir: &Path, restored: &Restored) -> Result<(), StartError> {
+    let last = restored.log.last;
+    let Some((at, _)) = restored.snapshot.as_ref().filter(|(at, _)| at.index > last.index) else { return Ok(()) };
+    let why = format!("the log ends at entry {last}, but a snapshot in {} includes entry {at}", dir.display());
+    Err(StartError::LogIncomplete { why })
 }
 
 fn open_snapshots(config: &NodeConfig, is_volatile: bool, cluster: u128) -> Result<SnapshotStore, StartupError> {

@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
 use d_engine_api::{Hello, PartNames};
-use d_engine_core::StateMachine;
 use d_engine_core::directory::OpenDirectory;
+use d_engine_core::{HardState, Identity, StateMachine};
 #[cfg(feature = "server")]
 use d_engine_net::{Listeners, port::ListenSocket};
 use d_engine_raft::Input;
@@ -107,6 +107,13 @@ async fn run(setup: Setup) -> Started {
             check_dir().inspect_err(|_| drop(machine.stop()))?;
             if let Some(app) = crate::apply::machine::app_runtime(&*machine) {
                 app.serve().inspect_err(|_| drop(machine.stop())).map_err(StartupStep::StartingMachine.failed())?;
+            }
+            // From here on, the node writes files that are traces of a hard state (`data_dir/traces.rs`).
+            if recovered.hard_state.is_none() && !is_volatile && config.node.data_dir.is_dir() {
+                let own = recovered.core.status(clock.now()).identity;
+                let first = HardState::new(0, None, Some(Identity::unformed(own.node, own.incarnation)));
+                let saved = meta.save_hard_state(&first);
+                saved.inspect_err(|_| drop(machine.stop())).map_err(StartupStep::CreatingDirectory.failed())?;
             }
             if recovered.is_name_missing {
                 crate::data_dir::machine_name::try_to_record(&config.node.data_dir, &recovered.names.state_machine);

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use d_engine_core::Error;
+use d_engine_core::{Error, LogId};
 use d_engine_file::vfs::{ReadOnlyDisk, Vfs as _};
 use d_engine_raft::StartError;
 
@@ -10,7 +10,9 @@ use super::Parts;
 use crate::config::Engine;
 use crate::data_dir::engine_name::name_of;
 use crate::data_dir::identity_file::{Expected, check_cluster};
+use crate::data_dir::traces::{self, Log};
 use crate::error::StartupStep;
+use crate::file_names::{INCOMING, SNAPSHOTS};
 use crate::util::fs::{io_error, parent};
 use crate::{NodeConfig, StartupError};
 
@@ -62,6 +64,14 @@ fn directory(parts: &Parts, config: &NodeConfig) -> Result<(), StartupError> {
     };
     if !found.damage.is_empty() {
         return Err(opening(found.damage.remove(0)));
+    }
+    if let Some(log) = &found.log {
+        if log.last.index == 0 {
+            traces::check(dir, Log::Empty(found.hard_state))?;
+        }
+        if log.purged.index > 0 && traces::has_no_files(dir, SNAPSHOTS) && !dir.join(INCOMING).exists() {
+            return Err(StartError::SnapshotLost { purged: log.purged, snapshot: LogId::default() }.into());
+        }
     }
     match found.hard_state.and_then(|state| state.identity) {
         // With seeds, a directory can change its ID until it belongs to a cluster.

@@ -18,7 +18,9 @@ use crate::data_dir::identity_file::Expected;
 use crate::data_dir::machine_name;
 use crate::data_dir::renewed::open_or_rebuild;
 use crate::data_dir::seal::SEAL;
+use crate::data_dir::traces::{self, Log};
 use crate::error::StartupStep;
+use crate::file_names::{KV, LOG};
 use crate::{NodeConfig, StartupError};
 
 /// The default size of the key-value machine's watch buffer.
@@ -304,8 +306,8 @@ impl Parts {
         if repairs { unless_panic(&dir, open) } else { open() }.map_err(StartupStep::OpeningLog.failed())
     }
 
-    /// Returns the backend for the missing stores, unless the data directory belongs to another backend, state machine or program.
-    /// Writes nothing.
+    /// Returns the backend for the missing stores, unless the data directory belongs to another backend, state machine or program,
+    /// or has lost the files of its log. Writes nothing.
     pub(crate) fn admit(&self, config: &NodeConfig) -> Result<AnyBackend, StartupError> {
         let dir = &config.node.data_dir;
         let (backend, creates_log) = self.select_backend(config)?;
@@ -319,6 +321,10 @@ impl Parts {
         }
         if creates_log {
             check_unused(dir, backend.name, self.machine.is_some() || self.may_replace_machine)?;
+        }
+        // Opening would create a log where the missing one belongs.
+        if self.storage.is_none() && (creates_log || traces::is_local(backend.name)) && traces::has_no_files(dir, LOG) {
+            traces::check(dir, Log::Absent { opens_kv: self.machine.is_none() && self.open_machine.is_none() })?;
         }
         Ok(backend)
     }
@@ -340,6 +346,14 @@ impl Parts {
         let engine = match (found, wanted) {
             (None, wanted) => wanted.unwrap_or(Engine::File),
             (Some(found), Some(wanted)) if found == wanted.name() => wanted,
+            // Both engines have the same log, and nothing else is left to distinguish them.
+            (Some(found), Some(Engine::Rocksdb))
+                if found == Engine::File.name()
+                    && matches!(label_of(dir), Ok(None))
+                    && traces::has_no_files(dir, KV) =>
+            {
+                Engine::Rocksdb
+            }
             (Some(found), wanted) => match (found.parse::<Engine>(), wanted) {
                 (Ok(found), Some(wanted)) if found != wanted => {
                     return Err(StartupError::OtherEngine { path: dir.display().to_string(), found, wanted });

@@ -21,8 +21,8 @@ use super::replace::{self, Replacement};
 use super::replay::{Replayer, export, snapshot_of};
 use super::scratch::Scratch;
 use super::{Making, NodeStores, OpenStores, Position, RebuildError, Revisions, abandon, blocking};
-use crate::data_dir::machine_name;
 use crate::data_dir::restore_marker::{self, REPLACED, RESTORING};
+use crate::data_dir::{machine_name, traces};
 use crate::error::StartupStep;
 use crate::lifecycle::recovery::{Stores, boot, recover};
 use crate::snapshots::archive::{SaveOptions, save};
@@ -98,7 +98,7 @@ impl Survivor {
         let (dir, runtime) = (dir.as_ref().to_path_buf(), Handle::current());
         blocking(move || {
             let dir = Self::admit(&dir, false)?;
-            let stores = open(&dir).map_err(StartupStep::OpeningDirectory.failed())?;
+            let stores = open(&dir).map_err(opening_failed)?;
             Self::look(dir, Arc::new(open), stores, &runtime)
         })
         .await
@@ -135,12 +135,14 @@ impl Survivor {
         let hard_state = meta.load_hard_state().map_err(StartupStep::ReadingHardState.failed())?;
         let identity = hard_state.and_then(|state| state.identity).filter(|identity| identity.formed);
         let (Some(HardState { term, .. }), Some(identity)) = (hard_state, identity) else {
-            // Entries or a state without a hard state show that files are missing.
-            if hard_state.is_none() {
-                let log = runtime.block_on(log.summary()).map_err(StartupStep::ReadingLog.failed())?;
-                let restored = Restored { log, last_applied: machine.last_applied(), ..Restored::default() };
-                restored.check(&NodeConfig::default().raft_config()).map_err(StartupError::from)?;
+            // The checks of a start show whether files are missing.
+            if log.last_index() == 0 {
+                traces::check(&dir, traces::Log::Empty(hard_state))?;
             }
+            let node = hard_state.and_then(|state| state.identity).map_or(1, |identity| identity.node);
+            let log = runtime.block_on(log.summary()).map_err(StartupStep::ReadingLog.failed())?;
+            let restored = Restored { hard_state, log, last_applied: machine.last_applied(), ..Restored::default() };
+            restored.check(&NodeConfig::new(node, &dir).raft_config()).map_err(StartupError::from)?;
             return Err(not_recoverable(&dir, "the directory does not belong to a cluster".to_owned()));
         };
         let parts = Stores { log: &**log, meta: &**meta, machine: &**machine, is_volatile: false };
@@ -457,6 +459,16 @@ fn verify(dir: &Path, open: &OpenStores, cluster: u128) -> Result<(), Error> {
         "the stores do not belong to the new cluster {cluster:032x}; a backend must not derive their location from the path \
          of their directory"
     )))
+}
+
+/// Unwraps the refusal of an incomplete directory, which `NodeBuilder::into_stores` can return only as a backend's error.
+fn opening_failed(error: Error) -> StartupError {
+    if let Error::Backend(source) = &error
+        && let Some(StartupError::Directory(refusal)) = source.downcast_ref()
+    {
+        return refusal.clone().into();
+    }
+    StartupStep::OpeningDirectory.failed()(error)
 }
 
 fn not_recoverable(dir: &Path, why: String) -> RebuildError {

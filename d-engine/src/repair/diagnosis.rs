@@ -26,6 +26,7 @@ pub(crate) fn of(error: &StartupError) -> Option<Damage> {
             | StartError::HardStateUnformed { .. }
             | StartError::HardStateOld { .. }
             | StartError::LogLost { .. }
+            | StartError::LogIncomplete { .. }
             | StartError::LogBehindState { .. },
         ) => Some(Damage::Lost),
         StartupError::Directory(

@@ -35,8 +35,9 @@ use crate::damage::{Damage, Marker, Stage, read_patiently, unless_panic};
 use crate::data_dir::machine_name::MACHINE;
 use crate::data_dir::renewed::begin_rebuild;
 use crate::data_dir::repair_marker::{check_allowed, read_marker};
-use crate::data_dir::{quarantine, restore_marker};
+use crate::data_dir::{quarantine, restore_marker, volume};
 use crate::error::{StartupStep, blocking};
+use crate::file_names::LOG;
 use crate::open::Parts;
 use crate::standing::survey::{Others, Survey};
 use crate::transport::in_process::LocalRouter;
@@ -325,7 +326,15 @@ impl<'a> Repair<'a> {
     /// Opens the log, and refuses a directory that is in use or belongs to another node. Notes the members that it lists.
     async fn open_intact(&mut self, parts: &Parts) -> Result<Option<Intact>, StartupError> {
         if parts.storage.is_none() && !labels::is_engine_garbled(&self.config.node.data_dir) {
-            parts.admit(self.config)?;
+            match parts.admit(self.config) {
+                // A link without its target awaits its volume. A rejoin would replace the link with a directory on another disk.
+                Err(StartupError::Directory(StartError::LogIncomplete { .. }))
+                    if !volume::is_dangling(&self.config.node.data_dir.join(LOG)) =>
+                {
+                    return Ok(None);
+                }
+                admitted => admitted?,
+            };
         }
         Ok(Intact::open(parts, self.config).await?.inspect(|intact| self.others.add(intact.peers())))
     }

@@ -20,7 +20,7 @@ use crate::damage::{Marker, Stage, is_damage, unless_panic};
 use crate::data_dir::machine_name;
 use crate::data_dir::seal::{SEAL, is_sealed};
 use crate::data_dir::stale::{self, KV};
-use crate::data_dir::volume;
+use crate::data_dir::{traces, volume};
 use crate::file_names::{self, LOG};
 use crate::lifecycle::belonging::claim_state;
 use crate::rebuild::replay::export;
@@ -208,6 +208,9 @@ impl Salvage {
             if remains.last_index() > 0 || remains.hard_state().is_some() {
                 return Ok(Log::Files(remains));
             }
+        }
+        if traces::has_no_files(&self.dir, LOG) {
+            return Ok(Log::Unreadable);
         }
         let opened = self.open_copy("log", |name| name == LOG)?;
         Ok(opened.map_or(Log::Unreadable, |(stores, _)| Log::Store(stores, self.runtime.clone())))

@@ -89,6 +89,11 @@ pub(crate) fn stored(dir: &Path) -> Vec<PathBuf> {
     paths
 }
 
+/// Whether a [stored] snapshot was received, but may not have been installed yet.
+pub(crate) fn is_installing(snapshot: &Path) -> bool {
+    snapshot.ends_with(INSTALLING)
+}
+
 /// Returns the size of the newest snapshot in `dir` without opening the store, or 0 if there is none.
 pub(crate) fn newest_bytes(dir: &Path) -> u64 {
     match stored(dir).pop() {
