@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::restore::{print_start, start_command};
 use super::revisions::{RevisionArguments, print_note, warn_of_users};
-use super::stopped::{SalvageArguments, as_json, open_stopped};
+use super::stopped::{Purpose, SalvageArguments, as_json, open_stopped};
 use crate::common::failure::Failure;
 use crate::common::output::{Format, print_error};
 
@@ -43,7 +43,7 @@ pub(crate) struct Recover {
 pub(crate) async fn recover(arguments: Recover) -> Result<(), Failure> {
     let Recover { force_new_cluster: dir, yes, access_off, revisions, id, salvage, output } = arguments;
     let asked = revisions.revisions()?;
-    let survivor = open_stopped(&dir, salvage, id).await?;
+    let survivor = open_stopped(&dir, salvage, Purpose::Recovery { node: id }).await?;
     let again = |id| format!("d-engine recover --force-new-cluster {} --id {id}", dir.display());
     if survivor.node() == 0 {
         let why = "the hard state is unreadable, so the node's ID is unknown; pass it with --id. Nothing was changed";

@@ -10,7 +10,7 @@ use d_engine_net::{Client, ClientError, Download};
 use serde_json::{Value, json};
 
 use super::recover::refusal;
-use super::stopped::{SalvageArguments, as_json, open_stopped};
+use super::stopped::{Purpose, SalvageArguments, as_json, open_stopped};
 use super::unusable;
 use crate::common::client::ClientArguments;
 use crate::common::failure::Failure;
@@ -124,7 +124,7 @@ async fn download(connection: &Client, local: bool) -> Result<Download, Failure>
 
 /// The state of a stopped node, and what was salvaged.
 async fn from_directory(dir: &Path, salvage: SalvageArguments) -> Result<(Box<dyn SnapshotSource>, Value), Failure> {
-    let stopped = open_stopped(dir, salvage, None).await?;
+    let stopped = open_stopped(dir, salvage, Purpose::Archive).await?;
     let salvaged = as_json(stopped.salvaged());
     let (applied, last) = (stopped.applied().index, stopped.last().index);
     let source = stopped.into_snapshot().await.map_err(|error| refusal(&error))?;

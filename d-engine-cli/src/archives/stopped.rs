@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use clap::Args;
-use d_engine::Survivor;
+use d_engine::config::{Engine, StorageOptions};
 use d_engine::recovery::{SalvageOptions, Salvaged};
 use d_engine::storage::Remedy;
+use d_engine::{Error, RebuildError, StartError, StartupError, Survivor};
 
 use super::recover::refusal;
 use crate::common::engine::available;
@@ -23,33 +24,87 @@ pub(super) struct SalvageArguments {
     options: OptionArguments,
 }
 
-/// Opens the directory on the storage engine that it was created with. `node` is used only if the hard state is unreadable.
+/// Why a directory is opened.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Archive,
+    /// `node` is used only if the hard state is unreadable.
+    Recovery {
+        node: Option<u64>,
+    },
+}
+
+/// Opens the directory on the storage engine that it was created with.
 pub(super) async fn open_stopped(
     dir: &Path,
     arguments: SalvageArguments,
-    node: Option<u64>,
+    purpose: Purpose,
 ) -> Result<Survivor, Failure> {
     let engine = d_engine::engine_of(dir).or_try("d-engine --version")?;
     engine.map_or(Ok(()), available)?;
     let engine = engine.unwrap_or_else(program::default_engine);
     let options = arguments.options.load(engine)?;
+    let mut salvage = SalvageOptions::default();
+    salvage.allow_diverged = arguments.allow_diverged;
+    if let Purpose::Recovery { node } = purpose {
+        salvage.node = node;
+    }
+    let is_away =
+        |error: &Error| error.is_unavailable() || matches!(error, Error::Backend(it) if !it.is::<StartupError>());
+    let opened = match open_or_salvage(dir, engine, options, salvage).await {
+        Err(error) if server_error(engine, &error).is_some_and(is_away) => {
+            // An archive replaces nothing. A recovery must not give up the log because of what may be a short outage.
+            if purpose != Purpose::Archive {
+                let why = format!(
+                    "{error}. If the store is gone, point this command at an empty one, or save the newest snapshot"
+                );
+                return Err(Failure::new(why).next(format!("d-engine snapshot save --dir {} FILE", dir.display())));
+            }
+            print_error(error);
+            salvage.skip_stores = true;
+            Survivor::salvage(dir, salvage, program::stores(Engine::File, StorageOptions::default())).await
+        }
+        opened => opened,
+    };
+    let survivor = opened.map_err(|error| refusal(&error))?;
+    survivor.salvaged().iter().flat_map(|salvaged| report(dir, salvaged)).for_each(print_error);
+    Ok(survivor)
+}
+
+async fn open_or_salvage(
+    dir: &Path,
+    engine: Engine,
+    options: StorageOptions,
+    salvage: SalvageOptions,
+) -> Result<Survivor, RebuildError> {
     // Checked first, because opening would move a damaged state aside, and does not read everything.
     let damage = crate::log::damage_in(dir, &options.to_backend_options()).await;
     let open = program::stores(engine, options);
     if damage.is_empty() && !dir.join("REPAIR").exists() {
         match Survivor::open(dir, open.clone()).await {
             // Every file is intact, but some are missing or do not fit together.
+            Err(RebuildError::Startup(StartupError::Directory(error @ StartError::LogIncomplete { .. }))) => {
+                print_error(error.cause())
+            }
             Err(error) if error.is_incomplete() => print_error(Remedy::strip(&error.to_string())),
-            opened => return opened.map_err(|error| refusal(&error)),
+            // The server may lack the store. If an option is wrong instead, the salvage fails too.
+            Err(error) if matches!(server_error(engine, &error), Some(Error::Invalid { .. })) => print_error(error),
+            opened => return opened,
         }
     }
     // The remedy is meant for a cluster that still has a quorum.
     damage.iter().for_each(|error| print_error(Remedy::strip(&error.to_string())));
-    let mut options = SalvageOptions::default();
-    (options.node, options.allow_diverged) = (node, arguments.allow_diverged);
-    let survivor = Survivor::salvage(dir, options, open).await.map_err(|error| refusal(&error))?;
-    survivor.salvaged().iter().flat_map(|salvaged| report(dir, salvaged)).for_each(print_error);
-    Ok(survivor)
+    Survivor::salvage(dir, salvage, open).await
+}
+
+/// Returns the storage error of an engine that may keep its stores on a server.
+fn server_error(engine: Engine, error: &RebuildError) -> Option<&Error> {
+    match (engine, error) {
+        (Engine::Other(name), RebuildError::Startup(StartupError::Storage { source, .. })) if name != "redb" => {
+            Some(source)
+        }
+        _ => None,
+    }
 }
 
 fn report(dir: &Path, salvaged: &Salvaged) -> Vec<String> {

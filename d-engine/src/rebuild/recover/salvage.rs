@@ -17,6 +17,7 @@ use super::{CHUNK_BYTES, Survivor, not_recoverable};
 use crate::apply::last_applied::apply_and_advance;
 use crate::backend::has_sled_log;
 use crate::damage::{Marker, Stage, is_damage, unless_panic};
+use crate::data_dir::engine_name::label_of;
 use crate::data_dir::machine_name;
 use crate::data_dir::seal::{SEAL, is_sealed};
 use crate::data_dir::stale::{self, KV};
@@ -39,6 +40,9 @@ pub struct SalvageOptions {
     pub node: Option<NodeId>,
     /// Accepts the state of a replica that differed from the majority, and therefore holds wrong data.
     pub allow_diverged: bool,
+    /// Opens none of the directory's stores, for when their server is gone. The state then comes from a snapshot, and from the log if
+    /// that is in files. To save an archive, `open` may use any backend.
+    pub skip_stores: bool,
 }
 
 /// What [`Survivor::salvage`] could read.
@@ -84,7 +88,8 @@ impl Survivor {
             let lock = lock(&dir.join(LOG).join("LOCK"), &dir).map_err(failed)?;
             let scratch = Scratch::create(parent(&dir)).or_else(|_| Scratch::create(&dir));
             let scratch = scratch.or_else(|_| Scratch::create(&std::env::temp_dir())).map_err(failed)?;
-            Salvage { dir, open: Arc::new(open), runtime, scratch }.run(options, lock)
+            Salvage { dir, open: Arc::new(open), runtime, scratch, skips_stores: options.skip_stores }
+                .run(options, lock)
         })
         .await
     }
@@ -115,6 +120,7 @@ struct Salvage {
     open: Arc<OpenStores>,
     runtime: Handle,
     scratch: Scratch,
+    skips_stores: bool,
 }
 
 impl Salvage {
@@ -132,7 +138,8 @@ impl Salvage {
         let mut memberships = Vec::new();
         let snapshot = self.install_newest_snapshot(&stores, identity, &mut memberships).map_err(failed)?;
         let is_lost = stores.machine.last_applied().index == 0 && log.entries(1, 1).map_err(failed)?.is_empty();
-        let unverified = if is_lost { self.unverified_state(cluster).map_err(failed)? } else { None };
+        let unverified =
+            if is_lost && !self.skips_stores { self.unverified_state(cluster).map_err(failed)? } else { None };
         let (is_unverified, stores) = (unverified.is_some(), unverified.unwrap_or(stores));
         let machine = Arc::clone(&stores.machine);
         let base = machine.last_applied();
@@ -269,8 +276,11 @@ impl Salvage {
         })
     }
 
-    /// Opens new stores in which the files that `is_wanted` are copies. Returns `None` if they are too damaged for that.
+    /// Opens new stores in which the files that `is_wanted` are copies. Returns `None` if they are too damaged, or gone.
     fn open_copy(&self, name: &str, is_wanted: impl Fn(&str) -> bool) -> Result<Option<(NodeStores, PathBuf)>, Error> {
+        if self.skips_stores {
+            return Ok(None);
+        }
         let to = self.scratch.subdirectory(name)?;
         // This labels the directory, which would otherwise be refused for its unknown contents.
         NodeStores::open_new(&to, &*self.open)?.machine.stop()?;
@@ -283,14 +293,19 @@ impl Salvage {
         {
             return Ok(None);
         }
-        unless_damaged(&self.dir, || {
+        let opened = unless_damaged(&self.dir, || {
             for entry in fs::read_dir(&self.dir).map_err(io_error("listing", &self.dir))?.flatten() {
                 if entry.file_name().to_str().is_some_and(&is_wanted) {
                     copy(&entry.path(), &to.join(entry.file_name())).map_err(io_error("copying", &entry.path()))?;
                 }
             }
             Ok(((self.open)(&to)?, to.clone()))
-        })
+        });
+        match opened {
+            // The same options have just opened new stores, so the server works, but does not have this one.
+            Err(Error::Invalid { .. }) if !label_of(&to)?.is_some_and(|name| traces::is_local(&name)) => Ok(None),
+            opened => opened,
+        }
     }
 
     /// Installs the newest intact snapshot if it is ahead of the state, and returns its path. Collects the snapshots' memberships.
