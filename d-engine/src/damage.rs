@@ -5,6 +5,7 @@ mod dismissed;
 mod failed_apply;
 mod journal;
 pub(crate) mod origin;
+pub(crate) mod progress;
 
 use std::fs;
 use std::io::ErrorKind;
@@ -33,7 +34,8 @@ pub(crate) enum Damage {
     State,
     /// The state differs from the majority's, so the node's own snapshots may be wrong too.
     Diverged,
-    /// A write has failed on damaged data, or the hard state stays unreadable. Nothing is known to be lost, but only a rejoin replaces the log and the hard state.
+    /// A write has failed on damaged data, or the hard state stays unreadable. Only a rejoin replaces the log and the hard state.
+    /// Whether anything is lost follows from the recorded [progress].
     Unwritable,
     /// A vote or an acknowledged entry may be lost, so this incarnation must never vote again.
     Lost,

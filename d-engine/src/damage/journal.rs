@@ -10,6 +10,7 @@ use d_engine_core::command::unix_time_ms;
 use d_engine_core::directory::OpenDirectory;
 
 use super::origin::OriginFile;
+use super::progress::ProgressFile;
 use super::{Damage, Marker, REPAIR, Stage, is_disk_full, reached, space_advice};
 use crate::file_names::REPAIRS;
 use crate::util::fs::{create, io_error, private, sync_dir, write_synced};
@@ -27,6 +28,7 @@ pub(crate) struct Journal {
     marking: Mutex<Marking>,
     is_marked: AtomicBool,
     pub(crate) origin: OriginFile,
+    pub(crate) progress: ProgressFile,
 }
 
 /// The damage that the running node has found.
@@ -157,6 +159,8 @@ impl Journal {
 
     fn write_marker(&self, marking: &mut Marking) -> Result<()> {
         let (Some(dir), Some(marker)) = (&self.dir, &marking.unwritten) else { return Ok(()) };
+        // A start may drop the marker, but only with this evidence.
+        self.progress.record()?;
         dir.within(|dir| marker.write(dir))?;
         marking.unwritten = None;
         self.is_marked.store(true, Ordering::Release);
@@ -169,6 +173,7 @@ impl Journal {
         let mut marking = lock(&self.marking);
         let Some(dir) = self.in_place() else { return Ok(()) };
         if marking.damage.is_none() && dir.within(Marker::read)?.is_none() {
+            self.progress.record()?;
             dir.within(|dir| Marker::found(dir, Damage::State, why).write(dir))?;
             marking.is_deferred = true;
         }

@@ -1,17 +1,17 @@
-//! Distinguishes a new data directory from one that has lost its log.
+//! Distinguishes a new data directory from one that has lost its log, and a complete log from a shortened one.
 //!
 //! A first start creates `ENGINE`, the log, the key-value store and the hard state in that order, and everything else afterwards. A
 //! file without its predecessor therefore proves a loss, and a crash between two steps leaves a directory that is still new.
 
 use std::path::{Path, PathBuf};
 
-use d_engine_core::HardState;
+use d_engine_core::{HardState, LogSummary};
 use d_engine_raft::StartError;
 
 use super::volume;
 use crate::StartupError;
 use crate::config::Engine;
-use crate::damage::{Marker, Stage};
+use crate::damage::{Marker, Stage, progress};
 use crate::error::StartupStep;
 use crate::file_names::{self as names, KV, LOG, SEAL, SNAPSHOTS};
 use crate::snapshots::store::check::{is_installing, stored};
@@ -27,6 +27,7 @@ const AFTER_HARD_STATE: &[&str] = &[
     names::PROMOTIONS,
     names::RESERVE,
     names::ORIGIN,
+    names::PROGRESS,
     names::SECOND_CLUSTER,
     names::STALE,
     names::INCOMING,
@@ -68,6 +69,19 @@ fn find(dir: &Path, log: Log) -> Result<Option<PathBuf>, StartupError> {
         }
         _ => snapshots.next_back().or_else(|| first_of(AFTER_HARD_STATE)),
     })
+}
+
+/// Refuses stores that have less than the [progress] that an earlier run has recorded. Writes nothing.
+pub(crate) fn check_progress(
+    dir: &Path,
+    hard_state: Option<HardState>,
+    log: &LogSummary,
+    is_in_doubt: bool,
+) -> Result<(), StartupError> {
+    match progress::shortfall(dir, hard_state, log, is_in_doubt).map_err(StartupStep::OpeningDirectory.failed())? {
+        Some(why) => Err(StartError::LogIncomplete { why }.into()),
+        None => Ok(()),
+    }
 }
 
 /// Whether the subdirectory `store` is missing or empty. An unreadable one is neither.

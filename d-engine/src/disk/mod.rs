@@ -15,7 +15,7 @@ pub(crate) mod writer;
 use std::sync::Arc;
 use std::time::Instant;
 
-use d_engine_core::{Entry, Error, LogStore, MetaStore};
+use d_engine_core::{Entry, Error, LogId, LogStore, MetaStore};
 use d_engine_raft::{Input, Write};
 use tokio::runtime::Handle;
 
@@ -65,6 +65,8 @@ pub(crate) struct Disk {
     appended: Vec<Entry>,
     appended_len: usize,
     unflushed: bool,
+    /// The entry at which the log ends once it is flushed, if that has changed.
+    last: Option<LogId>,
     work: Arc<Work>,
     snapshots: Arc<SnapshotStore>,
     delay: DiskDelay,
@@ -79,7 +81,18 @@ impl Disk {
         snapshots: Arc<SnapshotStore>,
         delay: DiskDelay,
     ) -> Self {
-        Self { log, meta, runtime, appended: Vec::new(), appended_len: 0, unflushed: false, work, snapshots, delay }
+        Self {
+            log,
+            meta,
+            runtime,
+            appended: Vec::new(),
+            appended_len: 0,
+            unflushed: false,
+            last: None,
+            work,
+            snapshots,
+            delay,
+        }
     }
 
     /// Serves `queue` until it is closed and empty.
@@ -100,10 +113,12 @@ impl Disk {
                         Error::Corrupt { .. } => events.report_damage(Damage::Unwritable, error.to_string()),
                         _ => events.report_storage_error(&error, error.to_string()),
                     }
+                    events.journal().progress.refresh();
                     return drain(queue);
                 }
             }
         }
+        events.journal().progress.refresh();
         // Everything acknowledged is durable already; this only spares the next start a recovery. A custom store may write by
         // path, and so into a directory that has taken the place of the node's.
         if self.snapshots.check_place().is_ok()
@@ -114,6 +129,7 @@ impl Disk {
     }
 
     fn perform(&mut self, jobs: &mut Vec<DiskJob>, space: &Space<'_>) -> Result<(), Error> {
+        let journal = space.events.journal();
         for job in jobs.drain(..) {
             let write = match job {
                 DiskJob::Write(write) => write,
@@ -131,15 +147,24 @@ impl Disk {
             if let Some(hard_state) = &write.hard_state {
                 self.flush(space)?;
                 self.wait_for(space, || self.meta.save_hard_state(hard_state))?;
+                journal.progress.note_saved(hard_state);
             }
             if let Some(up_to) = write.purge {
                 self.flush(space)?;
                 self.wait_for(space, || self.runtime.block_on(self.log.purge(up_to)))?;
+                // A leader's snapshot can replace the whole log.
+                if self.log.last_index() == up_to.index {
+                    journal.progress.note_durable(up_to);
+                    journal.progress.refresh();
+                }
                 self.snapshots.purged(up_to);
             }
+            let truncated = write.replace_from.map(|from| LogId::new(0, from.saturating_sub(1)));
+            self.last = write.entries.last().map(Entry::id).or(truncated).or(self.last);
             match write.replace_from {
                 Some(from) => {
                     self.append(space)?;
+                    journal.progress.note_truncation(from);
                     let replace = || self.log.replace_from(from, write.entries.clone());
                     self.wait_for(space, || self.runtime.block_on(replace()))?;
                     self.unflushed = true;
@@ -147,7 +172,12 @@ impl Disk {
                 None => self.gather(write.entries, space)?,
             }
         }
-        self.flush(space)
+        self.flush(space)?;
+        // The node acknowledges writes until it has stopped.
+        if journal.is_marked() {
+            journal.progress.refresh();
+        }
+        Ok(())
     }
 
     fn gather(&mut self, entries: Vec<Entry>, space: &Space<'_>) -> Result<(), Error> {
@@ -185,6 +215,9 @@ impl Disk {
             let start = Instant::now();
             self.wait_for(space, || self.runtime.block_on(self.log.flush()))?;
             self.work.syncs.record(start.elapsed());
+        }
+        if let Some(last) = self.last.take() {
+            space.events.journal().progress.note_durable(last);
         }
         Ok(())
     }

@@ -35,9 +35,11 @@ impl EventLoop {
         self.journal.mark(damage, why);
     }
 
-    /// Stops the node because of an error that a repair would not cure.
+    /// Stops the node because of an error that a repair would not cure. Blocks.
     pub(crate) fn report_storage_error(&self, error: &Error, why: String) {
         self.report_failure(kind_of(error), why);
+        // A store that is opened again may have gone back in time.
+        self.journal.progress.try_to_record();
     }
 
     /// Stops the node for a reason that needs an operator.

@@ -24,6 +24,7 @@ pub(crate) struct Recovered {
     pub(crate) core: Driver,
     /// As it was stored. A new directory has none.
     pub(crate) hard_state: Option<HardState>,
+    pub(crate) log: LogSummary,
     pub(crate) snapshots: Arc<SnapshotStore>,
     /// The last entry that the state machine has applied, and the configuration as of it.
     pub(crate) applied: Label,
@@ -90,6 +91,7 @@ pub(crate) fn recover(
         let applied = label(&restored);
         let mut boot = boot()?;
         boot.cluster = cluster_id::founded(boot.cluster, unix_time_ms());
+        let log = restored.log.clone();
         let mut core = Driver::new(raft, restored, boot, clock.now())?;
         if stores.log.is_in_doubt() {
             tracing::warn!(
@@ -97,7 +99,7 @@ pub(crate) fn recover(
             );
             core.handle(clock.now(), Input::LogInDoubt);
         }
-        Ok(Recovered { core, hard_state, snapshots, applied, access_floor, names, is_name_missing, repair })
+        Ok(Recovered { core, hard_state, log, snapshots, applied, access_floor, names, is_name_missing, repair })
     };
     recover().inspect_err(|_| {
         if let Err(error) = stores.machine.stop() {

@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::belonging;
-use super::recovery::{Stores, recover};
+use super::recovery::{Recovered, Stores, recover};
 use super::shutdown::Shutdown;
 use crate::apply::checks::Checks;
 use crate::apply::snapshots::{Progress, Snapshots};
@@ -24,6 +24,7 @@ use crate::apply::worker::ApplyWorker;
 use crate::apply::{Applier, ApplyQueue};
 use crate::backend::Storage;
 use crate::consensus::{self, Consensus};
+use crate::damage::progress::ProgressFile;
 use crate::damage::{Journal, Marker, Method, Stage};
 use crate::data_dir::identity_file::Expected;
 use crate::disk::delay::DiskDelay;
@@ -102,9 +103,17 @@ async fn run(setup: Setup) -> Started {
             belonging::admit(&config.node.data_dir, &*meta, expected.as_ref())?;
             let stores = Stores { log: &*log, meta: &*meta, machine: &*machine, is_volatile };
             let recovered = recover(&config, stores, &*clock, &runtime)?;
-            let journal = if is_volatile { Journal::default() } else { Journal::open(&config.node.data_dir) };
+            let mut journal = if is_volatile { Journal::default() } else { Journal::open(&config.node.data_dir) };
             // This also proves that the snapshots and the journal were opened in the same directory as the stores.
             check_dir().inspect_err(|_| drop(machine.stop()))?;
+            if let Some(dir) = held.first() {
+                let progress =
+                    resume_progress(dir, &recovered, log.is_in_doubt()).inspect_err(|_| drop(machine.stop()))?;
+                // Only the disk thread reports its writes.
+                if !never_waits {
+                    journal.progress = progress;
+                }
+            }
             if let Some(app) = crate::apply::machine::app_runtime(&*machine) {
                 app.serve().inspect_err(|_| drop(machine.stop())).map_err(StartupStep::StartingMachine.failed())?;
             }
@@ -225,6 +234,12 @@ async fn run(setup: Setup) -> Started {
     let ending = Arc::new(Shutdown::new(Arc::clone(&node), threads));
     watch_shutdown(setup.shutdown, &ending);
     Ok((node, ending))
+}
+
+/// Refuses stores that have lost a vote or entries since a failure in the previous run. A recovery accepts that loss, and skips this.
+fn resume_progress(dir: &OpenDirectory, found: &Recovered, is_in_doubt: bool) -> Result<ProgressFile, StartupError> {
+    crate::data_dir::traces::check_progress(dir.path(), found.hard_state, &found.log, is_in_doubt)?;
+    ProgressFile::open(dir, found.hard_state, found.log.last).map_err(StartupStep::OpeningDirectory.failed())
 }
 
 /// Records a repair that is complete once the state has been restored.

@@ -69,6 +69,8 @@ fn directory(parts: &Parts, config: &NodeConfig) -> Result<(), StartupError> {
         if log.last.index == 0 {
             traces::check(dir, Log::Empty(found.hard_state))?;
         }
+        let is_in_doubt = found.segments.iter().any(|segment| segment.has_damaged_tail);
+        traces::check_progress(dir, found.hard_state, log, is_in_doubt)?;
         if log.purged.index > 0 && traces::has_no_files(dir, SNAPSHOTS) && !dir.join(INCOMING).exists() {
             return Err(StartError::SnapshotLost { purged: log.purged, snapshot: LogId::default() }.into());
         }

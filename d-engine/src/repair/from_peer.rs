@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use super::{Repair, diagnosis, labels, quarantine, sources};
 use crate::backend::Storage;
 use crate::damage::origin::OriginFile;
-use crate::damage::{Damage, Journal, Method, Stage, reached, space_advice, unless_panic};
+use crate::damage::{Damage, Journal, Method, Stage, progress, reached, space_advice, unless_panic};
 use crate::data_dir::identity_file::check_cluster;
 use crate::data_dir::volume;
 use crate::error::{StartupStep, blocking};
@@ -37,6 +37,8 @@ pub(super) struct Intact {
     hard_state: HardState,
     pub(super) identity: Identity,
     summary: LogSummary,
+    /// They have at least the recorded [progress].
+    pub(super) is_complete: bool,
 }
 
 impl Intact {
@@ -64,7 +66,9 @@ impl Intact {
             let summary = unless_panic(dir, || runtime.block_on(storage.log.summary()));
             let summary = summary.map_err(StartupStep::OpeningLog.failed())?;
             let agree = identity.formed && summary.last.index > 0 && hard_state.term >= summary.last.term;
-            Ok(agree.then_some(Self { storage, hard_state, identity, summary }))
+            let shortfall = progress::shortfall(dir, Some(hard_state), &summary, storage.log.is_in_doubt());
+            let is_complete = shortfall.map_err(StartupStep::OpeningDirectory.failed())?.is_none();
+            Ok(agree.then_some(Self { storage, hard_state, identity, summary, is_complete }))
         };
         match blocking(StartupStep::OpeningLog.phrase(), open).await {
             Err(error) if diagnosis::of(&error).is_some() => Ok(None),

@@ -37,7 +37,7 @@ use crate::data_dir::renewed::begin_rebuild;
 use crate::data_dir::repair_marker::{check_allowed, read_marker};
 use crate::data_dir::{quarantine, restore_marker, volume};
 use crate::error::{StartupStep, blocking};
-use crate::file_names::LOG;
+use crate::file_names::{LOG, ORIGIN, PROGRESS};
 use crate::open::Parts;
 use crate::standing::survey::{Others, Survey};
 use crate::transport::in_process::LocalRouter;
@@ -300,6 +300,7 @@ impl<'a> Repair<'a> {
     async fn choose(&mut self, damage: Damage, parts: &Parts) -> Result<(), StartupError> {
         let intact = self.open_intact(parts).await?;
         let identity = intact.as_ref().map(|intact| intact.identity);
+        let intact = intact.filter(|intact| intact.is_complete);
         if let (Some(intact), Damage::Log { through }) = (&intact, damage)
             && self.purge(intact, through).await?
         {
@@ -369,7 +370,11 @@ impl<'a> Repair<'a> {
 
     /// Leaves a directory without stores, which only joins a cluster and never founds one.
     async fn set_stores_aside(&mut self, mut names: Vec<String>) -> Result<(), StartupError> {
-        names.splice(0..0, ["log", "snapshots", MACHINE, crate::damage::origin::ORIGIN].map(str::to_owned));
+        names.splice(0..0, ["log", "snapshots", MACHINE, ORIGIN].map(str::to_owned));
+        // A readable record stays until the next start, because a log at a fixed location does not move with its directory.
+        if crate::damage::progress::is_garbled(&self.config.node.data_dir) {
+            names.push(PROGRESS.to_owned());
+        }
         // An intact label stays, so that the new stores use the same engine.
         if labels::is_engine_garbled(&self.config.node.data_dir) {
             names.push(crate::data_dir::engine_name::ENGINE.to_owned());

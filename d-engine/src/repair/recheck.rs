@@ -68,7 +68,9 @@ impl Repair<'_> {
 
     /// Scrubs the stores that `damage` concerns.
     async fn examine(&mut self, damage: Damage, parts: &Parts) -> Result<Finding, StartupError> {
-        let Some(Intact { storage, .. }) = self.open_intact(parts).await? else { return Ok(Finding::Unusable) };
+        let Some(Intact { storage, is_complete: true, .. }) = self.open_intact(parts).await? else {
+            return Ok(Finding::Unusable);
+        };
         // Opening the log has discarded the damaged entries, which may have been acknowledged.
         if matches!(damage, Damage::Log { through } if through > storage.log.last_index()) {
             return Ok(Finding::Unusable);

@@ -142,6 +142,8 @@ impl Scrub {
     ///
     /// `has_material` means that the node's own snapshots can rebuild its state.
     fn repair(&self, damage: Damage, error: &Error, has_material: bool) -> Result<String> {
+        // The node may keep running without a marker until an operator restarts it.
+        self.node.events.journal().progress.try_to_record();
         let (node, why) = (Arc::clone(&self.node), error.to_string());
         let has_peers = node.view.status().membership.members.len() > 1;
         // A node without peers can rebuild only its state. With any other damage, it might not start again.
