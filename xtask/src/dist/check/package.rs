@@ -154,6 +154,7 @@ fn follow(
     network: &Network,
     machines: &[(PathBuf, Receiver<()>)],
 ) -> Result<(), String> {
+    let mut variables: Vec<_> = hosts().map(|host| format!("ID={host}\n")).collect();
     for block in runbook::blocks("disaster.md", procedure)? {
         let selected = match block[0].as_str() {
             "# On every machine" => hosts(),
@@ -173,11 +174,12 @@ fn follow(
                         cluster.start(host)?;
                         wait_until_ready(manager)?;
                     }
-                    line => {
+                    line => runbook::run(&line.replace("10.0.0.", "10.81.0."), &mut variables[host - 1], |script| {
+                        let mut shell = network.on(host);
                         // The shared directory saves copying the archive.
-                        let script = format!("cd /mnt/backup; ID={host}; {}", line.replace("10.0.0.", "10.81.0."));
-                        output(network.on(host).arg("chroot").arg(root).args(["sh", "-euc", &script]))?;
-                    }
+                        shell.arg("chroot").arg(root).args(["sh", "-euc", &format!("cd /mnt/backup; {script}")]);
+                        shell
+                    })?,
                 }
             }
         }

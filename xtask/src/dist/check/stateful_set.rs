@@ -10,7 +10,7 @@ use super::manifests::{CLIENT_SERVICE, render};
 use super::names::Names;
 use super::network::{HOSTS_MAX, Network, hosts};
 use super::pod::Pod;
-use super::{PLACE, eventually, output, shell};
+use super::{PLACE, eventually, output, runbook, shell};
 
 /// The resolver options of a pod in the namespace `default`.
 const RESOLVER: &str = "search default.svc.cluster.local svc.cluster.local cluster.local\\noptions ndots:5";
@@ -108,11 +108,13 @@ impl<'a> StatefulSet<'a> {
                 ["kubectl", "rollout", "status", ..] => {
                     hosts().try_for_each(|host| self.wait_until_ready(cluster, host))?;
                 }
-                [_assignment] => script += &format!("{line}\n"),
                 _ => {
-                    let mut bash = Command::new("bash");
-                    bash.env_clear().env("PATH", crate::etcd::path()).args(["-euc", &format!("{script}{line}")]);
-                    output(&mut bash).map_err(|why| cluster.report(&why))?;
+                    let bash = |script: &str| {
+                        let mut bash = Command::new("bash");
+                        bash.env_clear().env("PATH", crate::etcd::path()).args(["-euc", script]);
+                        bash
+                    };
+                    runbook::run(line, &mut script, bash).map_err(|why| cluster.report(&why))?;
                 }
             }
         }
