@@ -46,6 +46,22 @@ impl WatchProgress {
         wake(machine);
     }
 
+    /// Leaves each message in the queue until `poll_room`, which receives its length, is ready. There it shares its memory with
+    /// the messages of other watchers.
+    #[doc(hidden)]
+    pub fn paced(
+        &self,
+        mut messages: WatchStream,
+        mut poll_room: impl FnMut(usize, &mut Context<'_>) -> Poll<()> + Send + 'static,
+    ) -> WatchStream {
+        let queue = Arc::clone(&self.queue);
+        Box::pin(stream::poll_fn(move |context| {
+            let len = std::task::ready!(lock(&queue).poll_next_len(context));
+            std::task::ready!(poll_room(len, context));
+            messages.poll_next_unpin(context)
+        }))
+    }
+
     /// Requests a progress message as soon as the watch has started. A node that is about to cancel the watch uses this, so that
     /// the watcher resumes after the node's last revision.
     #[doc(hidden)]
@@ -102,6 +118,15 @@ struct Queue {
 impl Queue {
     fn has_room(&self) -> bool {
         self.bytes < QUEUE_BYTES_MAX
+    }
+
+    /// Waits for the next message, and returns its length. The last message counts as empty.
+    fn poll_next_len(&mut self, context: &Context<'_>) -> Poll<usize> {
+        if self.messages.is_empty() && !self.sink_dropped {
+            self.reader = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+        Poll::Ready(self.messages.front().map_or(0, Bytes::len))
     }
 }
 

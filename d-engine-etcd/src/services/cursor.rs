@@ -4,10 +4,11 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use d_engine::command::{KvWatch, WatchEnd, WatchMessage};
+use d_engine::command::{KeySpan, KvWatch, WatchEnd, WatchMessage};
 use d_engine::{ClientError, KvChange};
 use d_engine_net::admission::AdmittedWatch;
-use d_engine_net::{WatchProgress, WatchStream, watch_queue_with_progress};
+use d_engine_net::port::PortClient;
+use d_engine_net::{WatchProgress, WatchStream};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _};
 use tonic::{Code, Status};
@@ -25,6 +26,8 @@ const REVISION_BYTES_MIN: usize = 32;
 
 pub(super) struct Cursor {
     backend: Arc<Backend>,
+    client: Arc<PortClient>,
+    span: KeySpan,
     watch: AdmittedWatch,
     messages: WatchStream,
     progress: WatchProgress,
@@ -60,13 +63,16 @@ impl Cursor {
     /// `watch` names its first revision.
     pub(super) async fn open(call: &Call, watch: KvWatch) -> Result<Self> {
         let from_revision = watch.from_revision;
+        let span = watch.span.clone();
         let (mut watch, refused) = call.caller.admit_watch(watch).await.map_err(|error| call.status_of(error))?;
         // Unconstrained: a task that has used up its budget must still see the refusal before the events behind it.
         let refused = tokio::task::unconstrained(refused).boxed();
         let counted = call.client.count_watch().map_err(|why| errors::own(Code::ResourceExhausted, why))?;
-        let (messages, progress) = begin(&mut watch, from_revision);
+        let (messages, progress) = begin(&call.client, &span, &mut watch, from_revision);
         Ok(Self {
             backend: Arc::clone(&call.backend),
+            client: Arc::clone(&call.client),
+            span,
             through: from_revision - 1,
             watch,
             messages,
@@ -142,7 +148,8 @@ impl Cursor {
             // etcd ends no watch for slowness. The next revision is in history, or the new watch says that it is compacted.
             WatchMessage::Ended(WatchEnd::Slow { next_revision }) if !self.has_reopened => {
                 self.partial.clear();
-                (self.messages, self.progress) = begin(&mut self.watch, next_revision.max(self.through + 1));
+                (self.messages, self.progress) =
+                    begin(&self.client, &self.span, &mut self.watch, next_revision.max(self.through + 1));
                 self.has_reopened = true;
             }
             WatchMessage::Ended(WatchEnd::Compacted { first_revision }) => {
@@ -186,8 +193,13 @@ impl Cursor {
     }
 }
 
-fn begin(watch: &mut AdmittedWatch, from_revision: u64) -> (WatchStream, WatchProgress) {
-    let (sink, messages, progress) = watch_queue_with_progress();
+fn begin(
+    client: &PortClient,
+    span: &KeySpan,
+    watch: &mut AdmittedWatch,
+    from_revision: u64,
+) -> (WatchStream, WatchProgress) {
+    let (sink, messages, progress) = client.watch_queue(span);
     // An error drops the sink, so the messages end with `Stopped`. If it is a refusal, `refused` reports that instead.
     let _ = watch.start(from_revision, sink);
     (messages, progress)

@@ -207,3 +207,19 @@ async fn a_response_above_the_limit_of_grpc_is_refused() {
     let multiplied = txn(vec![RequestTxn(txn(vec![RequestRange(all()); 17])); 17]);
     assert!(refusal(etcd.kv().txn(multiplied).await).starts_with("ResourceExhausted d-engine: the response exceeds"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watchers_that_read_survive_a_value_whose_copies_exceed_the_limit() {
+    let etcd = Etcd::with_little_memory().await;
+    let mut streams = Vec::new();
+    for _ in 0..40 {
+        let mut watches = etcd.watches("").await;
+        assert!(watches.create(watch_all(0)).await.created);
+        streams.push(watches);
+    }
+    let value = "x".repeat(500_000);
+    let read = async |mut watches: Watches| watches.next().await.events.remove(0).kv.unwrap().value.len();
+    let (_, lens) =
+        tokio::join!(etcd.put("large", &value), futures_util::future::join_all(streams.into_iter().map(read)));
+    assert_eq!(lens, [value.len(); 40]);
+}

@@ -12,6 +12,9 @@ use tonic::{Request, Response, Status};
 use super::admission::caller_of;
 use crate::api::admission::{Caller, Gate};
 use crate::api::{ClientError, ReadMode, Result, WatchStream, revision_query, watch_queue_with_progress};
+use crate::server::identity::info;
+use crate::server::limits::paced::paced_queue;
+use crate::server::limits::unread::Reader;
 use crate::sync::{Phase, Stop};
 use crate::wire::convert::{error_to_status, watch_from_wire, watch_message_to_wire};
 use crate::wire::v1;
@@ -26,10 +29,16 @@ impl WatchService {
         Self { gate, stop }
     }
 
-    async fn begin(&self, request: v1::WatchRequest, caller: Arc<Caller>) -> Result<Responses> {
+    async fn begin(
+        &self,
+        request: v1::WatchRequest,
+        caller: Arc<Caller>,
+        reader: Option<Arc<Reader>>,
+    ) -> Result<Responses> {
         let wants_progress = request.progress;
         let watch = watch_from_wire(request);
         let from_revision = watch.from_revision;
+        let span = watch.span.clone();
         let (mut watch, refused) = caller.admit_watch(watch).await?;
         let (mut stop, mut ending) = (self.stop.clone(), self.stop.clone());
         if from_revision == 0 {
@@ -41,7 +50,8 @@ impl WatchService {
             };
             present?;
         }
-        let (sink, mut messages, progress) = watch_queue_with_progress();
+        let (sink, mut messages, progress) =
+            reader.map_or_else(watch_queue_with_progress, |reader| paced_queue(reader, &span));
         watch.start(from_revision, sink)?;
         if wants_progress && self.gate.node().readiness().is_err() {
             messages = progress.after_start(messages);
@@ -57,7 +67,8 @@ impl v1::watch_server::Watch for WatchService {
 
     async fn open(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::OpenStream>, Status> {
         let caller = Arc::new(caller_of(&self.gate, &request));
-        let responses = self.begin(request.into_inner(), caller).await.map_err(error_to_status)?;
+        let reader = info(request.extensions()).map(|info| Arc::clone(&info.reader));
+        let responses = self.begin(request.into_inner(), caller, reader).await.map_err(error_to_status)?;
         Ok(Response::new(Box::pin(responses)))
     }
 }

@@ -230,11 +230,8 @@ impl http_body::Body for Outgoing {
         if this.reader.as_ref().is_some_and(|reader| reader.is_closed()) {
             return Poll::Ready(Some(Err(Status::unavailable("the connection is being closed"))));
         }
-        if let (Some(paced), Some(reader)) = (&mut this.paced, &this.reader) {
-            if let Some(piece) = paced.pieces.pop_front() {
-                return Poll::Ready(Some(Ok(Frame::data(piece))));
-            }
-            ready!(paced.poll_room(reader, context));
+        if let Some(piece) = this.paced.as_mut().and_then(|paced| paced.pieces.pop_front()) {
+            return Poll::Ready(Some(Ok(Frame::data(piece))));
         }
         let frame = ready!(this.poll_body(context));
         if let Some(Ok(frame)) = &frame

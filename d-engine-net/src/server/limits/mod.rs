@@ -2,7 +2,7 @@
 
 pub(super) mod deadline;
 pub(super) mod limited;
-mod paced;
+pub(super) mod paced;
 pub(super) mod partial;
 pub(super) mod quota;
 pub(super) mod rate;

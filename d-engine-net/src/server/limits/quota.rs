@@ -6,13 +6,15 @@ use std::sync::{Arc, Mutex};
 
 use crate::sync::lock;
 
-/// So many places, in total and for each holder.
+/// A limited number of places, in total and for each holder.
+#[derive(Debug)]
 pub(crate) struct Quota<K> {
     total_max: usize,
     each_max: usize,
     taken: Mutex<Taken<K>>,
 }
 
+#[derive(Debug)]
 struct Taken<K> {
     total: usize,
     by_holder: HashMap<K, usize>,
@@ -54,6 +56,13 @@ impl<K: Copy + Eq + Hash> Quota<K> {
         *held += 1;
         taken.total += 1;
         Ok(Place { quota: Arc::clone(self), holder })
+    }
+}
+
+impl<K: Eq + Hash> Place<K> {
+    /// The number of places that its holder has.
+    pub(crate) fn count(&self) -> usize {
+        lock(&self.quota.taken).by_holder.get(&self.holder).copied().unwrap_or(0)
     }
 }
 

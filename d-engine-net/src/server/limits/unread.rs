@@ -4,6 +4,7 @@
 //! HTTP/2 flow control lets a client delay a response indefinitely, while the server has to buffer it.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,8 +13,10 @@ use std::task::Context;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use d_engine_core::command::KeySpan;
 use futures_util::task::AtomicWaker;
 
+use super::quota::{Place, Quota};
 use crate::sync::{OnceAMinute, lock};
 use crate::traffic::Traffic;
 
@@ -21,8 +24,10 @@ use crate::traffic::Traffic;
 const RATE_MIN: usize = 64 << 10;
 /// Time for which a rate is measured.
 const MEASURED_FOR: Duration = Duration::from_secs(1);
-/// Pause between two looks for slow connections.
+/// The pause after a search that has found no slow connection.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// An event or a backlog of up to this many bytes is small. A socket usually accepts that much immediately.
+const SMALL_BYTES: usize = 16 << 10;
 
 /// The connections of all clients, and what they leave unread.
 #[derive(Debug)]
@@ -31,7 +36,10 @@ pub(crate) struct Readers {
     bytes: AtomicUsize,
     next_number: AtomicUsize,
     connected: Mutex<HashMap<usize, Weak<Reader>>>,
-    /// When slow connections were looked for last.
+    /// Counts the watches by the hash of their keys.
+    audiences: Arc<Quota<u64>>,
+    hasher: RandomState,
+    /// When the last search for a slow connection began, unless it closed one.
     looked: Mutex<Option<Instant>>,
     closings: OnceAMinute,
     pub(crate) traffic: Arc<Traffic>,
@@ -86,6 +94,8 @@ impl Readers {
             bytes: AtomicUsize::new(0),
             next_number: AtomicUsize::new(0),
             connected: Mutex::default(),
+            audiences: Quota::new(usize::MAX, usize::MAX),
+            hasher: RandomState::new(),
             looked: Mutex::default(),
             closings: OnceAMinute::default(),
             traffic,
@@ -123,6 +133,7 @@ impl Readers {
         let Some(Answers { unread: bytes, .. }) = lock(&slowest.unread).take() else { return };
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
         slowest.connection.wake();
+        *lock(&self.looked) = None;
         if self.closings.is_due() {
             tracing::warn!(
                 from = %slowest.from,
@@ -163,13 +174,30 @@ impl Reader {
         all <= limit / 4 * 7 && lock(&self.unread).as_ref().is_some_and(|answers| answers.unread <= limit / 16)
     }
 
-    /// Whether a response that can wait should. Slow connections are closed meanwhile, so the wait ends.
-    pub(super) fn must_wait(&self) -> bool {
-        let all = self.readers.bytes.load(Ordering::Relaxed);
-        if all > self.readers.bytes_max {
-            self.readers.close_one(all, Instant::now());
+    /// Counts a watch among those on the same keys, until the result is dropped.
+    pub(super) fn join_audience(&self, span: &KeySpan) -> Option<Place<u64>> {
+        self.readers.audiences.enter(self.readers.hasher.hash_one(span)).ok()
+    }
+
+    /// Whether an event of `len` bytes must wait, given the number of watches on the same keys. Slow connections are closed
+    /// meanwhile, so the wait ends.
+    ///
+    /// The events that could use up all the room stop first, and leave some for the others.
+    pub(super) fn must_wait(&self, len: usize, audience: impl FnOnce() -> usize) -> bool {
+        let all = || self.readers.bytes.load(Ordering::Relaxed);
+        let limit = self.readers.bytes_max;
+        if all() <= limit {
+            return false;
         }
-        all > self.readers.bytes_max / 2 * 3
+        self.readers.close_one(all(), Instant::now());
+        let Some(backlog) = lock(&self.unread).as_ref().map(|answers| answers.unread) else { return true };
+        let excess_max = match (len <= SMALL_BYTES, backlog <= SMALL_BYTES) {
+            (true, true) => return false,
+            (true, false) => limit / 2,
+            (false, true) if len.saturating_mul(audience()) <= limit / 4 => limit / 2,
+            (false, _) => limit / 4,
+        };
+        all() > limit + excess_max
     }
 
     /// Counts these bytes of an answer until the socket has taken them, and `more` that are kept with them.
@@ -272,6 +300,28 @@ mod tests {
         assert!(one.has_room());
         let _more = answer(&one, 1 << 19);
         assert!(!one.has_room() && two.has_room());
+    }
+
+    #[test]
+    fn the_watchers_of_a_large_value_leave_room_for_other_events() {
+        let (readers, [stalled, reading]) = two(1 << 20);
+        // Keeps both connections open, however slowly the test runs.
+        *lock(&readers.looked) = Some(Instant::now() + Duration::from_secs(3_600));
+        let _held = answer(&stalled, 1_400_000);
+        assert!(stalled.must_wait(100_000, || 1) && reading.must_wait(100_000, || 300));
+        assert!(!reading.must_wait(100_000, || 2) && !stalled.must_wait(100, || 300));
+        let _more = answer(&stalled, 400_000);
+        assert!(reading.must_wait(100_000, || 2) && stalled.must_wait(100, || 1));
+        assert!(!reading.must_wait(100, || 300));
+    }
+
+    #[test]
+    fn slow_connections_are_closed_without_a_pause_between_them() {
+        let (readers, connected) = two(100);
+        let _held = connected.each_ref().map(|reader| answer(reader, 60));
+        let later = Instant::now() + MEASURED_FOR;
+        (0..2).for_each(|_| readers.close_one(120, later));
+        assert!(!connected.iter().any(|reader| is_open(reader)));
     }
 
     #[test]

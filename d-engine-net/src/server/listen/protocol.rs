@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use d_engine_core::WatchSink;
+use d_engine_core::command::KeySpan;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Map, OptionFuture};
 use hyper::{Request, Response, StatusCode};
@@ -18,12 +20,13 @@ use tonic::codegen::Service;
 pub use super::socket::ListenSocket;
 use super::{Server, Serves, Shared};
 use crate::api::admission::{Caller, Proof};
-use crate::api::{ListenerStatus, NodeService, Result};
+use crate::api::{ListenerStatus, NodeService, Result, WatchProgress, WatchStream};
 use crate::server::grpc::health::is_for_health;
 use crate::server::http::is_grpc;
 use crate::server::identity::PeerInfo;
 pub use crate::server::limits::deadline::{deadline_exceeded, grpc_timeout};
 use crate::server::limits::limited::{Incoming, Lasting, Outgoing};
+use crate::server::limits::paced::paced_queue;
 use crate::tls::NodeTls;
 pub use crate::tls::{read_certificates, read_identity, read_key, read_server_verifier};
 pub use crate::traffic::CODES;
@@ -131,6 +134,11 @@ impl PortClient {
     /// `Unavailable` with the limit that is reached.
     pub fn count_watch(&self) -> Result<Box<dyn Send + Sync>> {
         Ok(Box::new(self.shared.limits.enter(&self.info.reader)?))
+    }
+
+    /// Returns the queue for a watch on `span`. Its messages wait while too many responses are unread.
+    pub fn watch_queue(&self, span: &KeySpan) -> (Box<dyn WatchSink>, WatchStream, WatchProgress) {
+        paced_queue(Arc::clone(&self.info.reader), span)
     }
 
     /// Accounts for a response that is encoded as it is sent, until the result is dropped.
