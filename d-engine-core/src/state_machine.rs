@@ -391,6 +391,13 @@ pub trait StateMachine: Send + Sync + 'static {
         self.wrapped()?.app_runtime()
     }
 
+    /// Like `apply`, but applies only as many leading entries as fit in memory with their responses, and at least one. Returns `None`
+    /// without an effect if the caller must use `apply`. It is not forwarded, because it would bypass a wrapper.
+    #[doc(hidden)]
+    fn apply_part(&self, _chunk: &[Entry]) -> Result<Option<Vec<ApplyResult>>, Error> {
+        Ok(None)
+    }
+
     // The node calls none of the following. Released programs implement or call them.
 
     #[doc(hidden)]

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-/// One change of one key.
+/// One change of one key. Until it reaches the watch buffer, its records may be stubs.
 #[derive(Debug, Clone)]
 pub(crate) struct Change {
     /// The store's revision after the change.
@@ -32,11 +32,11 @@ pub(crate) struct Room {
     pub(crate) without_prevs: usize,
 }
 
-/// A deletion whose changes did not fit into the [`Room`].
+/// A revision whose changes did not fit into the [`Room`].
 #[derive(Debug)]
 pub(crate) struct Omission {
     pub(crate) revision: u64,
-    /// The first and the last user key that it deleted.
+    /// The first and the last user key of a range that covers the changes which were not collected.
     pub(crate) keys: [Bytes; 2],
     /// Only the previous records are missing.
     pub(crate) has_changes: bool,

@@ -17,6 +17,7 @@ use crate::layout::{Bookkeeping, StoreRange};
 use crate::overflow::MergedView;
 use crate::scan::Scan;
 use crate::snapshot::SNAPSHOT_FILE;
+use crate::staging::StagedView;
 use crate::tables::Tables;
 
 const DIRECTORY: &str = "local-checkpoint";
@@ -98,7 +99,8 @@ pub(crate) fn install(
     let mut installed = None;
     of(store)?.read(&dir.join(DIRECTORY), &mut |stored| {
         let merged = MergedView(stored);
-        let view = SweptView::new(&merged)?;
+        let staged = StagedView(&merged);
+        let view = SweptView::new(&staged)?;
         let book = Bookkeeping::load(&view)?;
         if book.last_applied != metadata.last_included {
             return Err(differs(&path));

@@ -112,6 +112,11 @@ impl Deferred {
         self.removal.keeps_history.then(|| history_size::of_revision(self.count, self.key_bytes, self.record_bytes))
     }
 
+    /// The size of its key list for the history.
+    pub(crate) fn list_bytes(&self) -> usize {
+        self.keys.len()
+    }
+
     /// The room that is left for the chunk's next deletion.
     pub(crate) fn room_left(&self) -> Room {
         Room {

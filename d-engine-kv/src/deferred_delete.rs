@@ -4,6 +4,8 @@
 //! a [`Removal`]. Until [`SweptStore::sweep`] has completed it, every read returns exactly the pairs that the store will hold
 //! afterwards: the records and their entries in the lease index are hidden, and they appear in the history instead. Queries,
 //! snapshots and digests therefore do not depend on how far a replica has swept.
+//!
+//! It hides the [staging area](crate::staging) in the same way.
 
 mod view;
 
@@ -17,12 +19,14 @@ use d_engine_core::{Direction, Error, KeyRange, KvStore, KvView, Result, WriteBa
 use crate::layout::{is_user_key, user_key};
 use crate::removal::Removal;
 use crate::scan::Present;
+use crate::staging::{self, StagedView};
+use crate::stub::ValueRef;
 pub(crate) use view::SweptView;
 
 /// How many keys the range deletions and lease revocations of one chunk remove directly. A sweep visits a quarter as many records.
 /// Every other write visits a 32nd, so that removals complete even if nobody calls `sweep`.
 const DIRECT_KEYS_MAX: usize = 4_096;
-/// No further deletions are deferred while this many are pending, because reads check each of them.
+/// While this many deletions are pending, only those that exceed the memory budget are deferred, because reads check each of them.
 const PENDING_MAX: usize = 128;
 /// A step ends early once its records reach this many bytes.
 const STEP_BYTES: usize = 4 << 20;
@@ -30,29 +34,57 @@ const STEP_BYTES: usize = 4 << 20;
 /// Wraps the state machine's store, which must have views. Only one thread at a time may write or sweep.
 pub(crate) struct SweptStore {
     inner: Arc<dyn KvStore>,
-    /// Odd while the store may hold removals. A read that sees the same even number before and after it has missed none.
+    is_in_memory: bool,
+    /// Odd while the store may hold removals or staged values. A read that sees the same even number before and after it has missed none.
     epoch: AtomicU64,
     pending: AtomicUsize,
+    /// The number of the last value that may have been staged, or 0 if the area is empty.
+    staged: AtomicU64,
     direct_keys_max: AtomicUsize,
 }
 
 impl SweptStore {
     pub(crate) fn open(inner: Arc<dyn KvStore>) -> Result<Self> {
         let pending = Removal::load(&Present(&*inner))?.len();
-        let epoch = AtomicU64::new((pending > 0).into());
-        Ok(Self { inner, epoch, pending: pending.into(), direct_keys_max: DIRECT_KEYS_MAX.into() })
+        let staged = staging::last_number(&Present(&*inner))?;
+        let epoch = AtomicU64::new((pending > 0 || staged > 0).into());
+        Ok(Self {
+            is_in_memory: inner.memory_bytes().is_some(),
+            inner,
+            epoch,
+            pending: pending.into(),
+            staged: staged.into(),
+            direct_keys_max: DIRECT_KEYS_MAX.into(),
+        })
     }
 
     pub(crate) fn set_direct_keys_max(&self, keys: usize) {
         self.direct_keys_max.store(keys, SeqCst);
     }
 
-    /// How many keys the next chunk should remove directly; `None` if it cannot defer deletions.
+    /// How many keys the next chunk should remove directly; `None` for any number.
     pub(crate) fn direct_keys_max(&self) -> Option<usize> {
         (self.pending.load(SeqCst) < PENDING_MAX).then(|| self.direct_keys_max.load(SeqCst))
     }
 
-    /// Atomically applies `batch` and then `removals`.
+    /// Stages a value for the next call of [`write_removing`](Self::write_removing). Any other write discards it.
+    pub(crate) fn stage(&self, value: Bytes) -> Result<ValueRef> {
+        self.epoch.fetch_or(1, SeqCst);
+        let staged = ValueRef { source: self.staged.fetch_add(1, SeqCst) + 1, len: value.len() };
+        self.inner.write(WriteBatch { ops: vec![WriteOp::Put(staging::value_key(staged.source), value)] })?;
+        Ok(staged)
+    }
+
+    /// Empties the staging area. This changes nothing that a read returns.
+    pub(crate) fn settle(&self) -> Result<()> {
+        if self.staged.load(SeqCst) > 0 {
+            staging::settle(&*self.inner)?;
+            self.staged.store(0, SeqCst);
+        }
+        Ok(())
+    }
+
+    /// Atomically applies `batch` and then `removals`. The previous batch must have been [settled](Self::settle).
     pub(crate) fn write_removing(&self, batch: WriteBatch, removals: Vec<Removal>) -> Result<()> {
         if removals.is_empty() && !self.has_pending() {
             return self.inner.write(batch);
@@ -62,12 +94,13 @@ impl SweptStore {
 
     /// Carries out a part of the pending removals, and returns whether any are left. This changes nothing that a read returns.
     pub(crate) fn sweep(&self) -> Result<bool> {
+        self.settle()?;
         let parts = if self.inner.is_congested() { 32 } else { 4 };
         self.write_and_sweep(WriteBatch::new(), Vec::new(), (self.direct_keys_max.load(SeqCst) / parts).max(1))?;
         Ok(self.has_pending())
     }
 
-    /// Whether the store may hold removals.
+    /// Whether the store may hold removals or staged values.
     pub(crate) fn has_pending(&self) -> bool {
         self.quiet_epoch().is_none()
     }
@@ -77,8 +110,14 @@ impl SweptStore {
         let mut view = SweptView::new(&stored)?;
         // The batch describes the store as readers see it, so the records that it touches are removed first.
         let mut all = WriteBatch::new();
+        let mut bytes = 0;
         for WriteOp::Put(key, _) | WriteOp::Delete(key) in &batch.ops {
-            view.remove_hidden(key, &mut all)?;
+            bytes += view.remove_hidden(key, &mut all)?;
+            // Readers cannot tell, so this need not be atomic with the batch.
+            if bytes >= STEP_BYTES {
+                self.inner.write(std::mem::take(&mut all))?;
+                bytes = 0;
+            }
         }
         if let Some(oldest) = view.removals.first_mut()
             && !advance(oldest, &stored, records, &mut all)?
@@ -100,7 +139,7 @@ impl SweptStore {
         self.epoch.fetch_or(1, SeqCst);
         self.inner.write(all)?;
         self.pending.store(removals.len(), SeqCst);
-        if removals.is_empty() {
+        if removals.is_empty() && self.staged.load(SeqCst) == 0 {
             self.epoch.fetch_add(1, SeqCst);
         }
         Ok(())
@@ -178,11 +217,14 @@ impl KvStore for SweptStore {
         let epoch = self.quiet_epoch();
         self.inner.with_view(&mut |view| match epoch.is_some() && epoch == self.quiet_epoch() {
             true => f(view),
-            false => f(&SweptView::new(view)?),
+            // A store in memory never stages values.
+            false if self.is_in_memory => f(&SweptView::new(view)?),
+            false => f(&SweptView::new(&StagedView(view))?),
         })
     }
 
     fn write(&self, batch: WriteBatch) -> Result<()> {
+        self.settle()?;
         self.write_removing(batch, Vec::new())
     }
 

@@ -1,15 +1,14 @@
 //! Evaluates a chunk of commands: turns the entries and the records they touch into one write batch and one outcome per entry.
 //!
-//! Evaluation reads the store but never writes to it, so a chunk that fails leaves no trace there. The results depend
-//! only on the entries and the stored state.
+//! Evaluation writes only to the staging area, so a chunk that fails leaves the state as it was. The results depend only on the
+//! entries and the stored state.
 
 use bytes::Bytes;
 use d_engine_core::command::{EncodedPut, KvOp, SessionHeader, check_key};
-use d_engine_core::{
-    Entry, EntryKind, Error, KvCommand, KvOutcome, KvReject, KvRequest, KvStore, LogId, Result, WriteBatch,
-};
+use d_engine_core::{Entry, EntryKind, Error, KvCommand, KvOutcome, KvReject, KvRequest, KvStore, Result, WriteBatch};
 
 use crate::app::Handler;
+use crate::budget::Budget;
 use crate::change::Change;
 use crate::deferred::{self, Deferred};
 use crate::layout::Bookkeeping;
@@ -19,23 +18,25 @@ use crate::past;
 use crate::run::Run;
 use crate::tables::Tables;
 
-/// A chunk's effects, not yet written.
+/// The effects of the first part of a chunk, not yet written.
 #[derive(Debug)]
 pub(crate) struct Evaluated {
-    /// The encoded outcome of each entry, in order; empty for an entry that had been applied before.
+    /// The encoded outcome of each entry of the part, in order; empty for an entry that had been applied before.
     pub(crate) responses: Vec<Bytes>,
     /// What to write, the new bookkeeping included; `None` if every entry had been applied before.
     pub(crate) batch: Option<WriteBatch>,
-    /// The bookkeeping after the chunk.
+    /// The bookkeeping after the part.
     pub(crate) book: Bookkeeping,
     /// Changes for watchers, to be published once the batch is written.
     pub(crate) changes: Vec<Change>,
     /// Large deletions, which are part of neither the batch nor the changes.
     pub(crate) deferred: Vec<Deferred>,
+    /// Whether the batch and the changes may contain stubs.
+    pub(crate) has_stubs: bool,
 }
 
-/// Evaluates `chunk` on top of the state that `book` and `tables` describe. After an error, and if the batch is not written
-/// in the end, the tables must be loaded again.
+/// Evaluates as many entries of `chunk` as fit in the budget, and at least one, on top of the state that `book` and `tables`
+/// describe. After an error, or if the batch is not written, the tables must be loaded again.
 ///
 /// # Errors
 /// `Invalid` for indexes that do not increase and for entries that are no commands; `Unsupported` for a command of a newer
@@ -45,29 +46,42 @@ pub(crate) fn evaluate(
     book: Bookkeeping,
     tables: &mut Tables,
     chunk: &[Entry],
+    budget: Budget,
     deferral: Deferral<'_>,
     handler: Option<&dyn Handler>,
 ) -> Result<Evaluated> {
-    let mut overlay = Overlay::new(store, book, chunk.len(), deferral);
-    let steps = decode(chunk, book.last_applied, &mut overlay)?;
-    let fresh = steps.iter().any(|step| !matches!(step, Step::Skip));
-    overlay.load()?;
-    let mut responses = Vec::with_capacity(steps.len());
-    let mut outcomes = OutcomeBuffer::new(steps.len());
-    for (step, entry) in steps.into_iter().zip(chunk) {
-        responses.push(match step {
-            Step::Skip => Bytes::new(),
-            Step::Run { session: None, work } => {
-                outcomes.encode(&run(work, entry.index, &mut overlay, tables, handler)?)
+    check(chunk)?;
+    let mut overlay = Overlay::new(store, book, chunk.len(), budget, deferral);
+    let skipped = chunk.partition_point(|entry| entry.index <= book.last_applied.index);
+    let mut responses = Vec::with_capacity(chunk.len());
+    responses.resize(skipped, Bytes::new());
+    let mut outcomes = OutcomeBuffer::new(chunk.len());
+    while responses.len() < chunk.len() && overlay.budget.may_read_ahead() {
+        let rest = &chunk[responses.len()..];
+        let steps = decode(rest, &mut overlay)?;
+        overlay.load()?;
+        for (Step { session, work }, entry) in steps.into_iter().zip(rest) {
+            let response = match session {
+                None => outcomes.encode(&run(work, entry.index, &mut overlay, tables, handler)?),
+                Some(header) => {
+                    run_in_session(header, work, entry.index, &mut overlay, tables, handler, &mut outcomes)?
+                }
+            };
+            overlay.budget.spend(response.len());
+            responses.push(response);
+            if overlay.budget.ends_part() {
+                break;
             }
-            Step::Run { session: Some(header), work } => {
-                run_in_session(header, work, entry.index, &mut overlay, tables, handler, &mut outcomes)?
-            }
-        });
+        }
     }
-    let (mut batch, changes, mut deferred, mut book) = overlay.finish();
-    let batch = match chunk.last() {
-        Some(last) if fresh => {
+    let has_stubs = overlay.has_stubs;
+    let (mut batch, mut changes, mut deferred, mut book) = overlay.finish();
+    if responses.len() < chunk.len() {
+        // The watch buffer keeps this allocation, which has room for the whole chunk.
+        changes.shrink_to_fit();
+    }
+    let batch = match chunk[skipped..responses.len()].last() {
+        Some(last) => {
             book.last_applied = last.id();
             if tables.settings.history.is_some() {
                 past::keep(&changes, store, &mut batch);
@@ -78,9 +92,9 @@ pub(crate) fn evaluate(
             batch.put(key, value);
             Some(batch)
         }
-        _ => None,
+        None => None,
     };
-    Ok(Evaluated { responses, batch, book, changes, deferred })
+    Ok(Evaluated { responses, batch, book, changes, deferred, has_stubs })
 }
 
 /// What an entry asks for; or why it is refused, whatever the state.
@@ -93,18 +107,13 @@ enum Task<'a> {
     Other(KvCommand, usize),
 }
 
-enum Step<'a> {
-    /// Applied before.
-    Skip,
-    Run {
-        session: Option<SessionHeader>,
-        work: Work<'a>,
-    },
+struct Step<'a> {
+    session: Option<SessionHeader>,
+    work: Work<'a>,
 }
 
-fn decode<'a>(chunk: &'a [Entry], last_applied: LogId, overlay: &mut Overlay<'_>) -> Result<Vec<Step<'a>>> {
+fn check(chunk: &[Entry]) -> Result<()> {
     let mut before = 0;
-    let mut steps = Vec::with_capacity(chunk.len());
     for entry in chunk {
         if entry.index <= before {
             return Err(Error::invalid(format!(
@@ -120,7 +129,18 @@ fn decode<'a>(chunk: &'a [Entry], last_applied: LogId, overlay: &mut Overlay<'_>
                 entry.kind.to_byte()
             )));
         }
-        steps.push(if entry.index <= last_applied.index { Step::Skip } else { decode_command(entry, overlay)? });
+    }
+    Ok(())
+}
+
+/// Decodes entries until they name as many keys as can be read at once.
+fn decode<'a>(entries: &'a [Entry], overlay: &mut Overlay<'_>) -> Result<Vec<Step<'a>>> {
+    let mut steps = Vec::with_capacity(entries.len().min(overlay.budget.keys_per_read()));
+    for entry in entries {
+        steps.push(decode_command(entry, overlay)?);
+        if !overlay.may_reserve() {
+            break;
+        }
     }
     Ok(steps)
 }
@@ -128,7 +148,7 @@ fn decode<'a>(chunk: &'a [Entry], last_applied: LogId, overlay: &mut Overlay<'_>
 fn decode_command<'a>(entry: &'a Entry, overlay: &mut Overlay<'_>) -> Result<Step<'a>> {
     if let Some(EncodedPut { session, key, value, .. }) = EncodedPut::of(&entry.data) {
         let work = check_key(key).map(|()| Task::Put { value, place: overlay.reserve_put(key, value) });
-        return Ok(Step::Run { session, work });
+        return Ok(Step { session, work });
     }
     match KvRequest::decode_bytes(entry.data.clone()) {
         Ok(KvRequest { session, command, .. }) => {
@@ -137,28 +157,30 @@ fn decode_command<'a>(entry: &'a Entry, overlay: &mut Overlay<'_>) -> Result<Ste
                 let place = reserve(&command, overlay);
                 Task::Other(command, place)
             });
-            Ok(Step::Run { session, work })
+            Ok(Step { session, work })
         }
-        Err(Error::Corrupt { place, .. }) => {
-            Ok(Step::Run { session: None, work: Err(KvReject::Malformed { why: place }) })
-        }
+        Err(Error::Corrupt { place, .. }) => Ok(Step { session: None, work: Err(KvReject::Malformed { why: place }) }),
         Err(Error::Unsupported { what }) => Err(Error::unsupported(format!("entry {}: {what}", entry.id()))),
         Err(other) => Err(other),
     }
 }
 
-/// Makes places for the keys that the command names, so that the whole chunk's are read at once.
+/// Makes places for the keys that the command names, so that those of many commands are read at once.
 fn reserve(command: &KvCommand, overlay: &mut Overlay<'_>) -> usize {
     match command {
         KvCommand::Put { key, .. } | KvCommand::Delete { key } | KvCommand::Cas { key, .. } => overlay.reserve(key),
         KvCommand::PutWith(put) => overlay.reserve_put(&put.key, put.value.as_deref().unwrap_or_default()),
         KvCommand::Txn(txn) => {
-            for compare in txn.compares.iter().filter(|compare| compare.range.is_none()) {
-                overlay.reserve(&compare.key);
+            for compare in &txn.compares {
+                if compare.range.is_none() && overlay.may_reserve() {
+                    overlay.reserve(&compare.key);
+                }
             }
             // Most transactions succeed.
             for operation in &txn.then {
-                if let KvOp::Put(put) = operation {
+                if let KvOp::Put(put) = operation
+                    && overlay.may_reserve()
+                {
                     overlay.reserve_put(&put.key, put.value.as_deref().unwrap_or_default());
                 }
             }

@@ -15,12 +15,14 @@
 //! | `0x00 "removals"` | large deletions whose records are still stored (`removal.rs`); not part of the replicated state |
 //! | `0x00 "settings"` | replicated settings: session limit, next lease, history, the revision bump after a restore |
 //! | `0x00 "state"` | the bookkeeping record: last applied entry, revision, number of keys |
+//! | `0x00 "stubs"` | the keys whose values are still staged (`staging.rs`); not part of the replicated state |
 //! | `0x01` + user key | that key's record |
 //! | `0x02` + escaped user key + `0x00 0x01` + revision | the key's record before that revision changed it; empty if there was none |
 //! | `0x03` + number | the watch history, saved across a restart; not part of the replicated state |
 //! | `0x04` + revision | the keys that it changed, each prefixed with its length (u32, little-endian) |
 //! | `0x05 "cluster"` | the cluster that the state belongs to (`cluster_label.rs`); not part of the replicated state |
 //! | `0x05 "size"` | the size of the records at the last clean shutdown (`records_size.rs`); not part of the replicated state |
+//! | `0x05 "staged/"` + number | a value of an entry that exceeds the memory budget (`staging.rs`); not part of the replicated state |
 //! | `0xff` + … | the parts of pairs that exceed the store's limits (`overflow/area.rs`); hidden from all other modules |
 //!
 //! `0x02` and `0x04` hold the history, if it is enabled. In an escaped key, `0x00` becomes `0x00 0xff`, so that keys

@@ -10,6 +10,7 @@
 mod access;
 pub mod app;
 mod bookkeeping_cache;
+mod budget;
 mod change;
 mod changed_keys;
 #[doc(hidden)]
@@ -51,6 +52,8 @@ mod snapshot;
 mod snapshot_search;
 mod space;
 mod sparing;
+mod staging;
+mod stub;
 mod tables;
 mod threads;
 mod undo;

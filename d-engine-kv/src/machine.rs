@@ -19,8 +19,10 @@ use d_engine_core::{
 
 use crate::app::{self, Applied, Attached, Handler};
 use crate::bookkeeping_cache::BookkeepingCache;
+use crate::budget::{BUDGET_BYTES, Budget};
 use crate::checkpoint;
 use crate::cluster_label;
+use crate::deferred::Deferred;
 use crate::deferred_delete::SweptStore;
 use crate::digest;
 use crate::evaluate::evaluate;
@@ -37,9 +39,10 @@ use crate::retry::RetryStore;
 use crate::scan::{Present, Scan};
 use crate::sessions::idle::IdleClock;
 use crate::snapshot;
+use crate::staging::{self, Stage};
 use crate::tables::{Jump, Tables};
 use crate::undo::{UndoShared, UndoStore};
-use crate::watch::{Watches, snapshot_history};
+use crate::watch::{Watches, snapshot_history, stubs};
 
 /// The interval between progress messages, for watchers that request them.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -57,8 +60,9 @@ const TICK_BUDGET: Duration = Duration::from_millis(8);
 /// returns an encoded [`KvAnswer`]. [`watch`](StateMachine::watch) takes an encoded [`KvWatch`] and delivers encoded
 /// [`WatchMessage`](d_engine_core::command::WatchMessage)s.
 ///
-/// Each chunk is written to the store as one batch. Records, leases, sessions, the last applied id, the revision and the key
-/// count therefore become visible together, and become durable together.
+/// Each chunk is written to the store as one batch, or as several batches of whole entries if it touches many megabytes. Records,
+/// leases, sessions, the last applied id, the revision and the key count therefore become visible together, and become durable
+/// together. If a later batch fails, the retry of the chunk also returns the responses of the earlier ones.
 pub struct KvStateMachine {
     store: Arc<SweptStore>,
     undo: Arc<UndoShared>,
@@ -86,6 +90,9 @@ pub struct KvStateMachine {
     awaits_jump: AtomicBool,
     compression: SnapshotCompression,
     tick_budget: Duration,
+    budget_bytes: usize,
+    /// The results of the parts that the last call of `apply` wrote before it failed.
+    unreported: Mutex<Vec<ApplyResult>>,
     has_background_work: AtomicBool,
     running: AtomicBool,
 }
@@ -171,6 +178,8 @@ impl KvStateMachine {
             access,
             compression: SnapshotCompression::None,
             tick_budget: TICK_BUDGET,
+            budget_bytes: BUDGET_BYTES,
+            unreported: Mutex::default(),
             has_background_work: AtomicBool::new(false),
             running: AtomicBool::new(false),
         })
@@ -228,9 +237,19 @@ impl KvStateMachine {
         self
     }
 
-    /// Applies the chunk and returns one encoded outcome per entry. The outcome of an already applied entry is empty.
-    fn apply_now(&self, chunk: &[Entry]) -> Result<Vec<Bytes>> {
+    /// Sets the memory budget for applying entries, so that tests can exceed it with little data.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_apply_budget(mut self, bytes: usize) -> Self {
+        self.budget_bytes = bytes;
+        self
+    }
+
+    /// Applies the first part of the chunk, and returns one result per entry of that part. The response to an already applied
+    /// entry is empty.
+    fn apply_now(&self, chunk: &[Entry]) -> Result<Vec<ApplyResult>> {
         let mut live = write_lock(&self.applying);
+        self.store.settle()?;
         if live.stale {
             live.tables = Tables::load(&Present(&*self.store))?;
             live.tables.access.show(&self.access);
@@ -239,9 +258,23 @@ impl KvStateMachine {
         live.stale = true;
         let (before, jump_before) = (self.book.now(), live.tables.settings.jump);
         let room = |has_history| self.watches.room(has_history);
-        let deferral = Deferral { direct_keys_max: self.store.direct_keys_max(), room: &room };
-        let mut evaluated = evaluate(&*self.store, before, &mut live.tables, chunk, deferral, self.handler.as_deref())?;
+        let stage: Stage<'_> = &|value| self.store.stage(value);
+        let deferral = Deferral {
+            direct_keys_max: self.store.direct_keys_max(),
+            room: &room,
+            // After a crash, a store with nothing but staged values would look like that of another program.
+            stage: (before != Bookkeeping::default()).then_some(stage),
+        };
+        let budget = Budget::new(self.budget_bytes, self.records_size.as_ref().map(|size| lock(size).record_len_max()));
+        let mut evaluated =
+            evaluate(&*self.store, before, &mut live.tables, chunk, budget, deferral, self.handler.as_deref())?;
         if let Some(mut batch) = evaluated.batch {
+            if evaluated.has_stubs {
+                let has_history = live.tables.settings.history.is_some();
+                let room = evaluated.deferred.last().map_or_else(|| room(has_history), Deferred::room_left);
+                staging::prepare(&mut batch, &Present(&*self.store), stage)?;
+                stubs::resolve(&mut evaluated.changes, &Present(&*self.store), room)?;
+            }
             if let Some(installed) = &live.tables.app {
                 self.app.before_write(installed, self.handler.as_deref(), &evaluated.changes)?;
             }
@@ -274,11 +307,16 @@ impl KvStateMachine {
                 evaluated.changes.retain(|change| change.revision > revision);
                 evaluated.deferred.retain(|deletion| deletion.removal.revision > revision);
             }
-            self.watches.publish(evaluated.changes, evaluated.deferred);
+            let omissions = if evaluated.has_stubs { stubs::omit(&mut evaluated.changes) } else { Vec::new() };
+            self.watches.publish(evaluated.changes, evaluated.deferred, omissions);
         }
         self.show_counts(&live);
         live.stale = false;
-        Ok(evaluated.responses)
+        Ok(chunk
+            .iter()
+            .zip(evaluated.responses)
+            .map(|(entry, response)| ApplyResult::new(entry.index, response))
+            .collect())
     }
 
     /// Does one tick's share of the work that does not change the replicated state.
@@ -395,6 +433,7 @@ impl KvStateMachine {
     fn replaced(&self, live: &mut Live, book: Bookkeeping) -> Result<()> {
         (live.stale, live.is_labelled) = (true, false);
         live.saved_history.clear();
+        lock(&self.unreported).clear();
         self.clock().leases.end();
         self.watches.reset(book.revision);
         live.tables = Tables::load(&Present(&*self.store))?;
@@ -535,12 +574,34 @@ impl StateMachine for KvStateMachine {
     }
 
     async fn apply_chunk(&self, chunk: Vec<Entry>) -> Result<(), Error> {
-        self.apply_now(&chunk).map(|_| ())
+        let mut applied = self.apply_now(&chunk)?.len();
+        while applied < chunk.len() {
+            applied += self.apply_now(&chunk[applied..])?.len();
+        }
+        Ok(())
     }
 
     async fn apply(&self, chunk: Vec<Entry>) -> Result<Vec<ApplyResult>, Error> {
-        let responses = self.apply_now(&chunk)?;
-        Ok(chunk.iter().zip(responses).map(|(entry, response)| ApplyResult::new(entry.index, response)).collect())
+        let mut results = self.apply_now(&chunk)?;
+        for earlier in std::mem::take(&mut *lock(&self.unreported)) {
+            if let Ok(place) = results.binary_search_by_key(&earlier.index, |result| result.index) {
+                results[place] = earlier;
+            }
+        }
+        while results.len() < chunk.len() {
+            match self.apply_now(&chunk[results.len()..]) {
+                Ok(part) => results.extend(part),
+                Err(error) => {
+                    *lock(&self.unreported) = results;
+                    return Err(error);
+                }
+            }
+        }
+        Ok(results)
+    }
+
+    fn apply_part(&self, chunk: &[Entry]) -> Result<Option<Vec<ApplyResult>>, Error> {
+        self.apply_now(chunk).map(Some)
     }
 
     fn never_waits(&self) -> bool {
@@ -652,7 +713,7 @@ impl StateMachine for KvStateMachine {
     }
 
     fn flush(&self) -> Result<(), Error> {
-        // Released versions cannot open a store with pending deletions.
+        // Released versions cannot open a store with pending deletions or staged values.
         while self.sweep(&|| true)? {}
         self.save_history();
         self.save_records_size();

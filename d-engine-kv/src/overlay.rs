@@ -1,7 +1,8 @@
-//! Buffers a chunk's changes to records, on top of a store that does not change meanwhile.
+//! Buffers a chunk's changes to records, on top of a store whose records do not change meanwhile.
 //!
 //! The hash tables are used only to find a key's slot, so their iteration order never matters.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::BuildHasher;
 
@@ -10,27 +11,30 @@ use d_engine_core::{Direction, Error, KvRecord, KvStore, Result, SHORT_VALUE_MAX
 use hashbrown::hash_table::Entry;
 use hashbrown::{DefaultHashBuilder, HashTable};
 
+use crate::budget::Budget;
 use crate::change::{Change, Room};
 use crate::deferred::Deferred;
-use crate::layout::{Bookkeeping, Place, StoreKeys, StoreRange, leased_key, user_key};
+use crate::layout::{Bookkeeping, StoreKeys, StoreRange, leased_key, user_key};
 use crate::leases::Leases;
 use crate::record::Record;
 use crate::record_buffer::RecordBuffer;
 use crate::removal::{Records, Removal};
-use crate::scan::{Present, Scan};
+use crate::scan::Present;
+use crate::staging::{Stage, read_record};
+use crate::stub::{Stub, ValueRef, is_stub};
 
-/// The maximum number of deletions that one chunk defers.
+/// The maximum number of deletions that one chunk defers because of their number of keys.
 const DEFERRED_MAX: usize = 128;
-/// A range with more bytes is deferred in a store on disk, because deleting it directly loads all its records into memory.
-const DIRECT_BYTES_MAX: usize = 32 << 20;
 
-/// When a chunk defers a deletion (`deferred_delete.rs`). This affects its cost, but never its result.
+/// When a chunk defers a deletion (`deferred_delete.rs`) or stages a value. This affects its cost, but never its result.
 #[derive(Clone, Copy)]
 pub(crate) struct Deferral<'a> {
     /// How many keys the chunk deletes directly; `None` for all.
     pub(crate) direct_keys_max: Option<usize>,
     /// Returns the room in the watch buffer, given whether the store keeps history.
     pub(crate) room: &'a dyn Fn(bool) -> Room,
+    /// `None` if nothing may be staged.
+    pub(crate) stage: Option<Stage<'a>>,
 }
 
 /// The keys of a large deletion.
@@ -42,6 +46,7 @@ pub(crate) enum Many {
 /// A key's record as the chunk's commands see it.
 #[derive(Debug, Default)]
 struct Slot {
+    /// It may be a stub.
     now: Option<Record>,
     /// The lease of the record in the store.
     stored_lease: u64,
@@ -56,6 +61,8 @@ pub(crate) struct Overlay<'a> {
     /// record; the others do not outlive the chunk.
     keys: Vec<Bytes>,
     slots: Vec<Slot>,
+    /// How many of the last slots are reserved, but not loaded yet.
+    reserved: usize,
     places: Places,
     /// Where keys are made that live as long as the chunk.
     short_lived: StoreKeys,
@@ -63,6 +70,8 @@ pub(crate) struct Overlay<'a> {
     /// The changed slots whose record has a lease, by lease.
     leased: HashMap<u64, BTreeSet<usize>>,
     pub(crate) book: Bookkeeping,
+    pub(crate) budget: Budget,
+    pub(crate) has_stubs: bool,
     /// Whether the present command has changed something, and the revision with it.
     counted: bool,
     /// Some records come from a scan, and share memory with others that it passed.
@@ -112,16 +121,25 @@ impl Places {
 
 impl<'a> Overlay<'a> {
     /// Nothing touched yet, on top of the state that `book` describes.
-    pub(crate) fn new(store: &'a dyn KvStore, book: Bookkeeping, entries: usize, deferral: Deferral<'a>) -> Self {
+    pub(crate) fn new(
+        store: &'a dyn KvStore,
+        book: Bookkeeping,
+        entries: usize,
+        budget: Budget,
+        deferral: Deferral<'a>,
+    ) -> Self {
         Self {
             store,
             keys: Vec::with_capacity(entries),
             slots: Vec::with_capacity(entries),
+            reserved: 0,
             places: Places { table: HashTable::with_capacity(entries), hasher: DefaultHashBuilder::default() },
             short_lived: StoreKeys::new(entries),
             records: RecordBuffer::default(),
             leased: HashMap::new(),
             book,
+            budget,
+            has_stubs: false,
             counted: false,
             has_scanned: false,
             changes: Vec::with_capacity(entries),
@@ -132,6 +150,11 @@ impl<'a> Overlay<'a> {
         }
     }
 
+    /// Whether the next [`load`](Overlay::load) can read another key within the budget.
+    pub(crate) fn may_reserve(&self) -> bool {
+        self.reserved < self.budget.keys_per_read()
+    }
+
     /// Makes a place for a user's key, to be filled by [`load`](Overlay::load).
     pub(crate) fn reserve(&mut self, user_key: &[u8]) -> usize {
         if let Some(place) = self.places.find_or_add(&self.keys, user_key) {
@@ -139,6 +162,7 @@ impl<'a> Overlay<'a> {
         }
         self.keys.push(self.short_lived.make(user_key));
         self.slots.push(Slot::default());
+        self.reserved += 1;
         self.slots.len() - 1
     }
 
@@ -151,30 +175,46 @@ impl<'a> Overlay<'a> {
         self.reserve(user_key)
     }
 
-    fn insert(&mut self, key: Bytes, now: Option<Record>) -> usize {
+    /// Makes a place for a record that has been read from the store.
+    fn insert(&mut self, mut key: Bytes, mut stored: Option<Record>) -> usize {
+        if let Some(record) = stored.as_mut().filter(|record| self.budget.excludes(record.value_len())) {
+            *record = record.to_stub(ValueRef { source: ValueRef::IN_PLACE, len: record.value_len() });
+            // A scanned key may share its allocation with the value.
+            key = self.short_lived.make(&key[1..]);
+            self.has_stubs = true;
+        }
+        let place = self.slots.len();
         self.keys.push(key);
         self.places.push(&self.keys);
-        let (stored, stored_lease) = (now.is_some(), now.as_ref().map_or(0, |record| record.lease));
-        self.slots.push(Slot { now, stored_lease, stored, changed: false });
-        self.slots.len() - 1
+        self.slots.push(Slot::default());
+        self.fill(place, stored);
+        place
     }
 
-    /// Reads every place that was reserved.
+    /// Reads the places that were reserved since the last call.
     pub(crate) fn load(&mut self) -> Result<()> {
-        if self.slots.is_empty() {
+        let asked = std::mem::take(&mut self.reserved);
+        if asked == 0 {
             return Ok(());
         }
-        let values = self.store.get_many(&self.keys)?;
-        if values.len() != self.keys.len() {
-            let (found, asked) = (values.len(), self.keys.len());
+        let first = self.keys.len() - asked;
+        let values = self.store.get_many(&self.keys[first..])?;
+        if values.len() != asked {
+            let found = values.len();
             return Err(Error::backend(format!("KvStore::get_many returned {found} values for {asked} keys")));
         }
-        for (slot, value) in self.slots.iter_mut().zip(values) {
-            slot.stored = value.is_some();
-            slot.now = value.map(Record::decode).transpose()?;
-            slot.stored_lease = slot.now.as_ref().map_or(0, |record| record.lease);
+        for (place, value) in (first..).zip(values) {
+            self.fill(place, value.map(Record::decode).transpose()?);
         }
         Ok(())
+    }
+
+    fn fill(&mut self, place: usize, now: Option<Record>) {
+        let len = now.as_ref().map_or(0, |record| record.bytes().len());
+        self.budget.spend(self.budget.cost_of_read(&self.keys[place], len));
+        let stored_lease = now.as_ref().map_or(0, |record| record.lease);
+        self.slots[place] = Slot { stored: now.is_some(), now, stored_lease, changed: false };
+        self.apply_deferred(place, 0);
     }
 
     /// The place of a user's key, read now if it was not reserved.
@@ -184,14 +224,32 @@ impl<'a> Overlay<'a> {
         }
         let key = self.short_lived.make(user_key);
         let now = self.store.get(&key)?.map(Record::decode).transpose()?;
-        let place = self.insert(key, now);
-        self.apply_deferred(place, 0);
-        Ok(place)
+        Ok(self.insert(key, now))
     }
 
-    /// The record there.
+    /// Like [`place`](Overlay::place), for a record that a scan has returned.
+    fn place_scanned(&mut self, key: Bytes, record: Record) -> usize {
+        self.places.find(&self.keys, &key[1..]).unwrap_or_else(|| self.insert(key, Some(record)))
+    }
+
+    /// The record there, which may be a stub.
     pub(crate) fn record(&self, place: usize) -> Option<&Record> {
         self.slots[place].now.as_ref()
+    }
+
+    /// The record there, with its value.
+    pub(crate) fn whole(&self, place: usize) -> Result<Option<Cow<'_, Record>>> {
+        Ok(match self.record(place) {
+            Some(record) if is_stub(record.bytes()) => {
+                Some(Cow::Owned(resolve(self.store, &self.keys[place], record.clone())?))
+            }
+            record => record.map(Cow::Borrowed),
+        })
+    }
+
+    /// The value there.
+    pub(crate) fn value(&self, place: usize) -> Result<Option<Bytes>> {
+        Ok(self.whole(place)?.map(|record| record.into_owned().into_value()))
     }
 
     /// The user's key there.
@@ -223,11 +281,41 @@ impl<'a> Overlay<'a> {
     }
 
     /// Sets the key there; `lease` exists or is 0.
-    pub(crate) fn put(&mut self, place: usize, value: &[u8], lease: u64, leases: &mut Leases) {
+    pub(crate) fn put(&mut self, place: usize, value: &[u8], lease: u64, leases: &mut Leases) -> Result<()> {
+        let staged = self.hold_or_stage(value)?;
+        self.set(place, if staged.is_some() { &[] } else { value }, staged, lease, leases);
+        Ok(())
+    }
+
+    /// Like [`put`](Overlay::put) without a lease, for an entry that consists of this value. The size of the chunk already bounds
+    /// such values, so they do not split it.
+    pub(crate) fn put_plain(&mut self, place: usize, value: &[u8], leases: &mut Leases) {
+        self.set(place, value, None, 0, leases);
+    }
+
+    /// Like [`put`](Overlay::put) without a lease, for a value that has been staged.
+    pub(crate) fn put_staged(&mut self, place: usize, value: ValueRef, leases: &mut Leases) {
+        self.set(place, &[], Some(value), 0, leases);
+    }
+
+    /// Stages a new value if the budget excludes it. Otherwise the value is counted, and the caller may hold it.
+    pub(crate) fn hold_or_stage(&mut self, value: &[u8]) -> Result<Option<ValueRef>> {
+        if let Some(stage) = self.deferral.stage.filter(|_| self.budget.excludes(value.len())) {
+            return stage(Bytes::copy_from_slice(value)).map(Some);
+        }
+        self.budget.spend(value.len());
+        Ok(None)
+    }
+
+    fn set(&mut self, place: usize, value: &[u8], staged: Option<ValueRef>, lease: u64, leases: &mut Leases) {
         let revision = self.revision();
         let before = self.slots[place].now.as_ref();
         self.book.keys += u64::from(before.is_none());
-        let (key, record) = Record::after(before, &self.keys[place], revision, lease, value, &mut self.records);
+        let (key, mut record) = Record::after(before, &self.keys[place], revision, lease, value, &mut self.records);
+        if let Some(value) = staged {
+            record = record.to_stub(value);
+            self.has_stubs = true;
+        }
         self.keys[place] = key.clone();
         self.change(place, key, Some(record), revision, leases);
     }
@@ -251,6 +339,7 @@ impl<'a> Overlay<'a> {
         let (from, to) = (lease_of(&slot.now), lease_of(&record));
         let stored = record.as_ref().map(|record| record.bytes().clone());
         let prev = std::mem::replace(&mut slot.now, record).map(Record::into_bytes);
+        self.budget.spend(size_of::<Change>() + key.len());
         self.changes.push(Change { revision, key, record: stored, prev });
         slot.changed = true;
         if from == 0 && to == 0 {
@@ -272,7 +361,7 @@ impl<'a> Overlay<'a> {
     }
 
     /// Decides whether a deletion of `keys` keys goes through [`delete_many`](Overlay::delete_many).
-    pub(crate) fn defers(&mut self, keys: usize) -> bool {
+    fn defers(&mut self, keys: usize) -> bool {
         let defers = keys > self.direct_keys_max();
         if defers {
             self.deferrals += 1;
@@ -335,6 +424,7 @@ impl<'a> Overlay<'a> {
         let count = deletion.count;
         if count > 0 {
             deletion.finish();
+            self.budget.spend(deletion.list_bytes());
             self.revision();
             self.book.keys -= count;
             self.deferred.push(deletion);
@@ -391,27 +481,31 @@ impl<'a> Overlay<'a> {
         Ok(Walk { range: index, is_index: true, ..walk })
     }
 
-    /// The places of the keys that belong to a lease, in key order.
-    pub(crate) fn leased(&mut self, lease: u64) -> Result<Vec<usize>> {
+    /// The places of the `keys` keys that belong to a lease, in key order; `None` if their deletion must be deferred.
+    pub(crate) fn leased(&mut self, lease: u64, keys: usize) -> Result<Option<Vec<usize>>> {
+        if self.defers(keys) {
+            return Ok(None);
+        }
+        let view = Present(self.store);
+        let mut records = Records::of_index(&view, StoreRange::leased(lease), Direction::Forward);
+        let mut found = Candidates::new(self.budget);
+        while let Some((key, record)) = records.next()? {
+            found.push(key, record);
+            if !found.fits() {
+                return Ok(None);
+            }
+        }
         let mut places = BTreeMap::new();
         for place in self.leased.get(&lease).into_iter().flatten() {
             places.insert(self.keys[*place].clone(), *place);
         }
-        let view = Present(self.store);
-        let mut scan = Scan::new(&view, StoreRange::leased(lease), Direction::Forward, usize::MAX);
-        while let Some((key, _)) = scan.next_pair()? {
-            let Some(Place::Leased { key, .. }) = Place::of(&key) else {
-                return Err(Error::corrupt(format!(
-                    "key-value state: unexpected key {} in the lease index",
-                    key.escape_ascii()
-                )));
-            };
-            let place = self.place(key)?;
+        for (key, record) in found.records {
+            let place = self.place_scanned(key, record);
             if self.record(place).is_some_and(|record| record.lease == lease) {
                 places.insert(self.keys[place].clone(), place);
             }
         }
-        Ok(places.into_values().collect())
+        Ok(Some(places.into_values().collect()))
     }
 
     /// The keys of a range and their records, in the order of `direction`.
@@ -428,28 +522,30 @@ impl<'a> Overlay<'a> {
             changed.reverse();
         }
         let changed = changed.into_iter().peekable();
-        Walk { store: self.store, range, is_index: false, direction, changed, deferred: &self.deferred }
+        Walk {
+            store: self.store,
+            range,
+            is_index: false,
+            has_stubs: self.has_stubs,
+            direction,
+            changed,
+            deferred: &self.deferred,
+        }
     }
 
-    /// The places of the existing keys of a range, in key order; `None` if the chunk [defers](Overlay::defers) their deletion.
+    /// The places of the existing keys of a range, in key order; `None` if their deletion must be deferred.
     pub(crate) fn existing(&mut self, range: StoreRange) -> Result<Option<Vec<usize>>> {
-        let (mut found, limit) = (Vec::new(), self.direct_keys_max());
-        let is_bounded = limit < usize::MAX && self.store.memory_bytes().is_none();
-        let (mut bytes, bytes_max) = (0, if is_bounded { DIRECT_BYTES_MAX } else { usize::MAX });
+        let limit = self.direct_keys_max();
+        let mut found = Candidates::new(self.budget);
         self.walk(range, Direction::Forward).each(&mut |key, record| {
-            bytes += record.bytes().len();
-            found.push((key, record));
-            Ok(found.len() <= limit && bytes <= bytes_max)
+            found.push(key, record);
+            Ok(found.fits() && found.records.len() <= limit)
         })?;
-        if self.defers(if bytes > bytes_max { usize::MAX } else { found.len() }) {
+        if !found.fits() || self.defers(found.records.len()) {
             return Ok(None);
         }
         self.has_scanned = true;
-        let place = |(key, record): (Bytes, Record)| match self.places.find(&self.keys, &key[1..]) {
-            Some(place) => place,
-            None => self.insert(key, Some(record)),
-        };
-        Ok(Some(found.into_iter().map(place).collect()))
+        Ok(Some(found.records.into_iter().map(|(key, record)| self.place_scanned(key, record)).collect()))
     }
 
     /// The batch that makes the changes of the records and of their leases, the changes for watchers, and the deletions
@@ -495,12 +591,44 @@ impl<'a> Overlay<'a> {
     }
 }
 
+/// Returns the record with its value, which is read from the store if the record is a stub.
+fn resolve(store: &dyn KvStore, key: &[u8], record: Record) -> Result<Record> {
+    match Stub::of(record.bytes()) {
+        Some(stub) => Record::decode(read_record(&Present(store), key, stub)?),
+        None => Ok(record),
+    }
+}
+
+/// The records that have been read for a direct deletion.
+struct Candidates {
+    records: Vec<(Bytes, Record)>,
+    cost: usize,
+    budget: Budget,
+}
+
+impl Candidates {
+    fn new(budget: Budget) -> Self {
+        Self { records: Vec::new(), cost: 0, budget }
+    }
+
+    fn push(&mut self, key: Bytes, record: Record) {
+        self.cost += self.budget.cost_of_read(&key, record.bytes().len());
+        self.records.push((key, record));
+    }
+
+    /// A single record always fits, because its stub is cheaper than a pending deletion.
+    fn fits(&self) -> bool {
+        self.records.len() <= 1 || self.cost <= self.budget.deletion_cost_max()
+    }
+}
+
 /// The keys of a range with the changes of a chunk in it.
 pub(crate) struct Walk<'a> {
     store: &'a dyn KvStore,
     range: StoreRange,
     /// Whether `range` is a part of the lease index.
     is_index: bool,
+    has_stubs: bool,
     direction: Direction,
     deferred: &'a [Deferred],
     changed: std::iter::Peekable<std::vec::IntoIter<(Bytes, Option<Record>)>>,
@@ -510,7 +638,7 @@ impl Walk<'_> {
     /// Calls `f` with each key and encoded record of a forward walk, without copying them. Returns false without calling it if
     /// that is not possible.
     fn visit(&self, mut f: impl FnMut(&[u8], &[u8]) -> Result<()>) -> Result<bool> {
-        if self.is_index || !self.deferred.is_empty() {
+        if self.is_index || self.has_stubs || !self.deferred.is_empty() {
             return Ok(false);
         }
         let (mut changed, mut is_visited, mut result) = (self.changed.clone(), false, Ok(()));
@@ -548,7 +676,7 @@ impl Walk<'_> {
                 return Ok(());
             }
             let record = match self.changed.next_if(|(changed, _)| *changed == key) {
-                Some((_, record)) => record,
+                Some((_, record)) => record.map(|record| resolve(self.store, &key, record)).transpose()?,
                 None if self.deferred.iter().any(|deletion| deletion.removal.matches(&key[1..], &stored)) => None,
                 None => Some(stored),
             };
@@ -574,7 +702,7 @@ impl Walk<'_> {
             (Some(key), Direction::Backward) => changed > key,
         };
         while let Some((key, record)) = self.changed.next_if(|(changed, _)| is_before(changed)) {
-            if let Some(record) = record
+            if let Some(record) = record.map(|record| resolve(self.store, &key, record)).transpose()?
                 && !f(key, record)?
             {
                 return Ok(false);
@@ -592,11 +720,14 @@ mod tests {
 
     /// Announces puts of 20 keys and carries out the first `puts`.
     fn changes(store: &MemKvStore, puts: usize) -> Vec<Change> {
-        let deferral = Deferral { direct_keys_max: None, room: &|_| Room { with_prevs: 0, without_prevs: 0 } };
-        let mut overlay = Overlay::new(store, Bookkeeping { revision: 100, ..Bookkeeping::default() }, 20, deferral);
+        let deferral =
+            Deferral { direct_keys_max: None, room: &|_| Room { with_prevs: 0, without_prevs: 0 }, stage: None };
+        let budget = Budget::new(usize::MAX, None);
+        let mut overlay =
+            Overlay::new(store, Bookkeeping { revision: 100, ..Bookkeeping::default() }, 20, budget, deferral);
         let places: Vec<_> = (0..20).map(|key| overlay.reserve_put(&[key], &[7; 200])).collect();
         overlay.load().unwrap();
-        places[..puts].iter().for_each(|place| overlay.put(*place, &[7; 200], 0, &mut Leases::default()));
+        places[..puts].iter().for_each(|place| overlay.put(*place, &[7; 200], 0, &mut Leases::default()).unwrap());
         let (batch, changes, ..) = overlay.finish();
         store.write(batch).unwrap();
         changes

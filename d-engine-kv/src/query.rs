@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use d_engine_core::command::{KeySpan, KvLease, KvOpResult, KvRange};
-use d_engine_core::{Direction, Error, KvAnswer, KvQuery, KvRecord, KvReject, KvView, Result};
+use d_engine_core::{Direction, Error, KvAnswer, KvQuery, KvRecord, KvReject, KvView, Result, SHORT_VALUE_MAX};
 use sha2::{Digest, Sha256};
 
 use crate::changed_keys::Waiting;
@@ -181,7 +181,12 @@ impl Page {
             self.more = true;
             return self.with_count;
         }
-        let record = if self.keys_only { record.without_value(key) } else { record.with_key(key) };
+        let record = match self.keys_only {
+            // A scanned key may share its allocation with the value.
+            true if record.bytes().len() > SHORT_VALUE_MAX => record.without_value(Bytes::copy_from_slice(&key)),
+            true => record.without_value(key),
+            false => record.with_key(key),
+        };
         self.bytes += record.key.len() + record.value.len() + 4 * size_of::<u64>();
         self.records.push(record);
         true

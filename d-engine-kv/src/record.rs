@@ -7,6 +7,7 @@ use bytes::{Buf, Bytes};
 use d_engine_core::{Error, KvRecord, Result};
 
 use crate::record_buffer::RecordBuffer;
+use crate::stub::{Stub, ValueRef, is_stub};
 
 const VERSION: u8 = 1;
 const LONGEST_VARINT: usize = 10;
@@ -55,6 +56,17 @@ impl Record {
         (stored_key, Self { create_revision, mod_revision, version, lease, bytes, value_at })
     }
 
+    /// A record with the same numbers, whose bytes are a stub for `value`.
+    pub(crate) fn to_stub(&self, value: ValueRef) -> Self {
+        let bytes = Stub { value, header: &self.bytes[..self.value_at] }.encode();
+        Self { value_at: bytes.len(), bytes, ..*self }
+    }
+
+    /// The length of the value, also for a stub.
+    pub(crate) fn value_len(&self) -> usize {
+        Stub::of(&self.bytes).map_or(self.bytes.len() - self.value_at, |stub| stub.value.len)
+    }
+
     /// What the store holds.
     pub(crate) const fn bytes(&self) -> &Bytes {
         &self.bytes
@@ -67,11 +79,13 @@ impl Record {
 
     /// The value.
     pub(crate) fn value(&self) -> &[u8] {
+        assert!(!is_stub(&self.bytes), "a stub must be resolved before its value is used");
         &self.bytes[self.value_at..]
     }
 
     /// The value as a slice of the stored bytes.
     pub(crate) fn into_value(mut self) -> Bytes {
+        assert!(!is_stub(&self.bytes), "a stub must be resolved before its value is used");
         self.bytes.advance(self.value_at);
         self.bytes
     }

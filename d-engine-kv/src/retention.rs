@@ -15,6 +15,7 @@ use crate::holds::Holds;
 use crate::layout::StoreRange;
 use crate::past::{KeysOf, revision_of};
 use crate::scan::{Present, Scan};
+use crate::stub::record_len;
 use crate::tables::Kept;
 
 /// Changes that one background step removes. Readers of an in-memory store wait for one step at most.
@@ -126,7 +127,7 @@ impl Retention {
                 self.size.add(revision, bytes);
             }
             let key_bytes: usize = group.iter().map(|change| change.key.len() - 1).sum();
-            let record_bytes: usize = group.iter().flat_map(|change| &change.prev).map(Bytes::len).sum();
+            let record_bytes: usize = group.iter().flat_map(|change| &change.prev).map(|prev| record_len(prev)).sum();
             let bytes = history_size::of_revision(group.len() as u64, key_bytes as u64, record_bytes as u64);
             self.size.add(group[0].revision, bytes);
         }

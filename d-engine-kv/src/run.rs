@@ -16,6 +16,7 @@ use crate::query::{Page, direction};
 use crate::record::Record;
 use crate::scan::{Present, Scan};
 use crate::sessions::WINDOW;
+use crate::stub::record_len;
 use crate::tables::{Jump, Kept, Tables};
 
 /// One command being carried out.
@@ -63,7 +64,7 @@ impl Run<'_, '_> {
             return app.reserved();
         }
         self.overlay.begin();
-        self.overlay.put(place, value, 0, &mut self.tables.leases);
+        self.overlay.put_plain(place, value, &mut self.tables.leases);
         self.tables.leases.remove_emptied();
         KvOutcome::Put { revision: self.revision() }
     }
@@ -74,7 +75,7 @@ impl Run<'_, '_> {
                 let existed = self.overlay.delete(place, &mut self.tables.leases);
                 KvOutcome::Deleted { revision: self.revision(), existed }
             }
-            KvCommand::Cas { expected, value, .. } => self.compare_and_swap(place, expected, value),
+            KvCommand::Cas { expected, value, .. } => self.compare_and_swap(place, expected, value)?,
             KvCommand::PutWith(put) => self.single(KvOp::Put(put))?,
             KvCommand::DeleteRange(delete) => self.single(KvOp::Delete(delete))?,
             KvCommand::Txn(txn) => self.transact(txn)?,
@@ -220,17 +221,17 @@ impl Run<'_, '_> {
         kept_outcome(self.revision(), self.tables.settings.history)
     }
 
-    fn compare_and_swap(&mut self, place: usize, expected: Option<Bytes>, value: Option<Bytes>) -> KvOutcome {
-        let current = self.overlay.record(place);
-        if current.map(Record::value) != expected.as_deref() {
-            let current = current.cloned().map(Record::into_value);
-            return KvOutcome::Cas { revision: self.revision(), succeeded: false, current };
+    fn compare_and_swap(&mut self, place: usize, expected: Option<Bytes>, value: Option<Bytes>) -> Result<KvOutcome> {
+        let current = self.overlay.whole(place)?;
+        if current.as_deref().map(Record::value) != expected.as_deref() {
+            let current = current.map(|record| record.into_owned().into_value());
+            return Ok(KvOutcome::Cas { revision: self.revision(), succeeded: false, current });
         }
         match value {
-            Some(value) => self.overlay.put(place, &value, 0, &mut self.tables.leases),
+            Some(value) => self.overlay.put(place, &value, 0, &mut self.tables.leases)?,
             None => _ = self.overlay.delete(place, &mut self.tables.leases),
         }
-        KvOutcome::Cas { revision: self.revision(), succeeded: true, current: None }
+        Ok(KvOutcome::Cas { revision: self.revision(), succeeded: true, current: None })
     }
 
     fn transact(&mut self, txn: KvTxn) -> Outcome<KvOutcome> {
@@ -252,7 +253,7 @@ impl Run<'_, '_> {
     fn compare(&mut self, compare: &KvCompare) -> Outcome<bool> {
         if compare.range.is_none() {
             let place = self.overlay.place(&compare.key)?;
-            return Ok(holds(&compare.test, self.overlay.record(place))?);
+            return Ok(holds(&compare.test, self.overlay.whole(place)?.as_deref())?);
         }
         let span = compare.span();
         // A range without keys is compared as a key that does not exist.
@@ -356,7 +357,8 @@ impl Run<'_, '_> {
     }
 
     fn count_prev(&self, place: usize, bytes: &mut usize) -> Outcome<()> {
-        *bytes += self.overlay.record(place).map_or(0, |record| record.bytes().len() + self.overlay.key(place).len());
+        *bytes +=
+            self.overlay.record(place).map_or(0, |record| record_len(record.bytes()) + self.overlay.key(place).len());
         check_prev_bytes(*bytes)
     }
 
@@ -365,8 +367,8 @@ impl Run<'_, '_> {
         match operation {
             Planned::Put { put, place } => self.put(put, place),
             Planned::Delete { places, prev } => {
-                let records =
-                    if prev { places.iter().filter_map(|place| self.prev(*place)).collect() } else { Vec::new() };
+                let returned = places.iter().filter(|_| prev);
+                let records = returned.filter_map(|place| self.prev(*place).transpose()).collect::<Result<_>>()?;
                 // Another delete of the transaction may have been first.
                 let leases = &mut self.tables.leases;
                 let deleted = places.into_iter().filter(|place| self.overlay.delete(*place, leases)).count() as u64;
@@ -403,7 +405,7 @@ impl Run<'_, '_> {
 
     fn put(&mut self, put: KvPut, place: usize) -> Outcome<KvOpResult> {
         let KvPut { value, lease, prev, .. } = put;
-        let prev = if prev { self.prev(place) } else { None };
+        let prev = if prev { self.prev(place)? } else { None };
         let lease = match lease {
             LeaseChoice::None => 0,
             LeaseChoice::Keep => self.overlay.record(place).map_or(0, |record| record.lease),
@@ -419,14 +421,14 @@ impl Run<'_, '_> {
         };
         let value = match value {
             Some(value) => value,
-            None => self.overlay.record(place).cloned().map_or_else(Bytes::new, Record::into_value),
+            None => self.overlay.value(place)?.unwrap_or_default(),
         };
-        self.overlay.put(place, &value, lease, &mut self.tables.leases);
+        self.overlay.put(place, &value, lease, &mut self.tables.leases)?;
         Ok(KvOpResult::Put { lease, prev })
     }
 
-    fn prev(&self, place: usize) -> Option<KvRecord> {
-        self.overlay.record(place).cloned().map(|record| record.with_key(self.overlay.key(place)))
+    fn prev(&self, place: usize) -> Result<Option<KvRecord>> {
+        Ok(self.overlay.whole(place)?.map(|record| record.into_owned().with_key(self.overlay.key(place))))
     }
 
     fn expire(&mut self, marks: &[LeaseMark]) -> Outcome<KvOutcome> {
@@ -444,11 +446,13 @@ impl Run<'_, '_> {
     fn end_lease(&mut self, id: u64) -> Outcome<u64> {
         let keys = match self.tables.leases.get(id).map_or(0, |lease| lease.keys) {
             0 => 0,
-            keys if self.overlay.defers(keys as usize) => self.delete_many(Many::OfLease(id), None)?,
-            _ => {
-                let places = self.overlay.leased(id)?;
-                places.into_iter().filter(|place| self.overlay.delete(*place, &mut self.tables.leases)).count() as u64
-            }
+            keys => match self.overlay.leased(id, keys as usize)? {
+                Some(places) => {
+                    let leases = &mut self.tables.leases;
+                    places.into_iter().filter(|place| self.overlay.delete(*place, leases)).count() as u64
+                }
+                None => self.delete_many(Many::OfLease(id), None)?,
+            },
         };
         self.tables.leases.remove(id);
         Ok(keys)

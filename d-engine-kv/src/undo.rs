@@ -26,6 +26,8 @@ use view::UndoView;
 const BYTES_MAX: usize = 64 << 20;
 /// A view that keeps writes waiting is cancelled once it has not been read for this long.
 const IDLE_MAX: Duration = Duration::from_secs(10);
+/// A small batch can replace any number of large values, so they are read in steps.
+const KEYS_PER_READ: usize = 16;
 
 pub(crate) struct UndoStore {
     inner: Arc<dyn KvStore>,
@@ -134,14 +136,25 @@ impl KvStore for UndoStore {
     fn write(&self, batch: WriteBatch) -> Result<()> {
         self.wait_for_room();
         let _writing = lock(&self.writing);
-        let views = lock(&self.views).clone();
+        let mut views = lock(&self.views).clone();
         let keys = batch.ops.iter().map(|(WriteOp::Put(key, _) | WriteOp::Delete(key))| key);
         let lacking = keys.filter(|key| views.iter().any(|view| view.lacks(key)));
         // Copied, because a key may share the memory of its new value.
         let keys: Vec<_> = lacking.map(|key| Bytes::copy_from_slice(key)).collect();
-        if !keys.is_empty() {
-            let values = self.inner.get_many(&keys)?;
-            let replaced: Vec<_> = keys.into_iter().zip(values).collect();
+        let mut bytes = 0;
+        for keys in keys.chunks(KEYS_PER_READ) {
+            // No view can open while this waits, so only a batch that replaces much data does.
+            if bytes > BYTES_MAX / 4 {
+                self.wait_for_room();
+                views = lock(&self.views).clone();
+                bytes = 0;
+            }
+            if views.is_empty() {
+                break;
+            }
+            let values = self.inner.get_many(keys)?;
+            bytes += values.iter().flatten().map(Bytes::len).sum::<usize>();
+            let replaced: Vec<_> = keys.iter().cloned().zip(values).collect();
             views.iter().for_each(|view| view.keep(&replaced));
         }
         self.inner.write(batch)

@@ -11,6 +11,7 @@ mod index;
 mod saved;
 pub(crate) mod snapshot_history;
 mod stored;
+pub(crate) mod stubs;
 mod thread;
 
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ use d_engine_core::command::{KeySpan, KvWatch, WatchEnd, WatchMessage};
 use d_engine_core::sync::lock;
 use d_engine_core::{Error, KvStore, LogId, Result, WatchSink};
 
-use crate::change::{Change, Room};
+use crate::change::{Change, Omission, Room};
 use crate::deferred::{self, Deferred};
 use crate::holds::Holds;
 use crate::layout::{Bookkeeping, with_store_key};
@@ -109,8 +110,9 @@ impl Watches {
     }
 
     /// Appends the changes of a chunk. Never waits for a watcher.
-    pub(crate) fn publish(&self, mut changes: Vec<Change>, deferred: Vec<Deferred>) {
-        let omissions = deferred::merge(deferred, &mut changes);
+    pub(crate) fn publish(&self, mut changes: Vec<Change>, deferred: Vec<Deferred>, mut omissions: Vec<Omission>) {
+        omissions.extend(deferred::merge(deferred, &mut changes));
+        omissions.sort_by_key(|omission| omission.revision);
         if !changes.is_empty() || !omissions.is_empty() {
             self.shared.change(|state| {
                 if !omissions.is_empty()

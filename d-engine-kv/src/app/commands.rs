@@ -218,19 +218,23 @@ impl<'a, 'store> Execution<'a, 'store> {
         let (mut before, mut after) = (0, 0);
         for (key, value) in &effects.writes {
             let place = self.overlay.place(key)?;
-            before += self.overlay.record(place).map_or(0, |record| key.len() + record.value().len());
-            after += value.as_ref().map_or(0, |value| key.len() + value.len());
+            before += self.overlay.record(place).map_or(0, |record| key.len() + record.value_len());
+            after += value
+                .as_ref()
+                .map_or(0, |value| key.len() + effects.staged.get(key).map_or(value.len(), |staged| staged.len));
         }
         Ok(after > before)
     }
 
-    fn commit(&mut self, effects: Effects) -> Result<()> {
+    fn commit(&mut self, mut effects: Effects) -> Result<()> {
+        let staged = std::mem::take(&mut effects.staged);
         self.overlay.begin();
         for (key, value) in effects.record_in(self.app) {
             let place = self.overlay.place(&key)?;
-            match value {
-                Some(value) => self.overlay.put(place, &value, 0, self.leases),
-                None => _ = self.overlay.delete(place, self.leases),
+            match (value, staged.get(&key)) {
+                (Some(_), Some(staged)) => self.overlay.put_staged(place, *staged, self.leases),
+                (Some(value), None) => self.overlay.put(place, &value, 0, self.leases)?,
+                (None, _) => _ = self.overlay.delete(place, self.leases),
             }
         }
         Ok(())

@@ -18,7 +18,8 @@ use bytes::Bytes;
 use d_engine_core::command::{APP_EVENTS_KEPT, AppCaller, AppError, MAX_APP_VALUE_LEN, MAX_KEY_LEN, app_event_key};
 use d_engine_core::{Direction, Error, Result};
 
-use super::view::{View, Writes, is_row_key};
+use super::rows::Staged;
+use super::view::{Fetch, View, Writes, is_row_key};
 use super::{Handler, Progress, check_command};
 use crate::installed::Installed;
 
@@ -50,6 +51,7 @@ pub struct Context<'a> {
 /// What a command has done, if it succeeds.
 pub(super) struct Effects {
     pub(super) writes: Writes,
+    pub(super) staged: Staged,
     next_event: u64,
     next_timer_ms: Option<u64>,
     parked_timers: u64,
@@ -91,7 +93,7 @@ impl<'a> Context<'a> {
 
     /// Deletes up to 1,000 of the rows from `start` (inclusive) to `end` (exclusive), and returns whether any remain.
     pub fn clear(&mut self, start: &[u8], end: Option<&[u8]>) -> Progress {
-        let rows = self.range(start, end, Direction::Forward, CLEARED_ROWS_MAX + 1);
+        let rows = self.fetch_range(start, end, Direction::Forward, CLEARED_ROWS_MAX + 1, Fetch::Keys);
         for (key, _) in rows.iter().take(CLEARED_ROWS_MAX) {
             self.view.writes.insert(self.full_key(&[key]), None);
         }
@@ -206,9 +208,10 @@ impl<'a> Context<'a> {
 
     /// The outer error comes from the store, and the inner one is the first rule that the command broke.
     pub(super) fn finish(self) -> Result<Result<Effects, AppError>> {
-        let Self { view, next_timer_ms, parked_timers, .. } = self;
+        let Self { mut view, next_timer_ms, parked_timers, .. } = self;
         let next_event = view.next_event;
-        Ok(view.finish()?.map(|writes| Effects { writes, next_event, next_timer_ms, parked_timers }))
+        let staged = std::mem::take(&mut view.staged);
+        Ok(view.finish()?.map(|writes| Effects { writes, staged, next_event, next_timer_ms, parked_timers }))
     }
 }
 
@@ -244,7 +247,7 @@ impl Timer {
         let Some(first_ms) = view.app.next_timer_ms else { return Ok(Vec::new()) };
         let start = [DUE, digits(first_ms).as_bytes()].concat();
         let end = [DUE, digits(until_ms).as_bytes(), b"0"].concat();
-        let found = view.scan(&start, Some(&end), Direction::Forward, limit);
+        let found = view.scan(&start, Some(&end), Direction::Forward, limit, Fetch::Keys);
         view.finish().map(drop)?;
         let timer = |key: Bytes| {
             let deadline = key.get(DUE.len()..=DUE.len() + DIGITS)?.strip_suffix(b"/")?;

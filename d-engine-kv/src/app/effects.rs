@@ -90,7 +90,7 @@ pub(super) fn apply(
             key.extend_from_slice(relative);
             let place = overlay.place(&key)?;
             match value {
-                Some(value) => overlay.put(place, value, 0, leases),
+                Some(value) => overlay.put(place, value, 0, leases)?,
                 None => _ = overlay.delete(place, leases),
             }
         }

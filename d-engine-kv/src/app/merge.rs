@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use d_engine_core::{Direction, Result};
 
-use super::rows::{Rows, Writes};
+use super::rows::{Page, Rows, Writes, is_full};
 
 const PAGE_ROWS_MAX: usize = 1024;
 
@@ -33,7 +33,10 @@ impl Emptied {
         let sides = |key: &[u8]| if is_forward { (key.to_vec(), after(key)) } else { (after(key), key.to_vec()) };
         let precedes = |one: &[u8], other: &[u8]| if is_forward { one < other } else { one > other };
         let (mut at, goal) = if is_forward { (start, end) } else { (end, start) };
-        let (mut found, mut empty_from, mut has_skipped, mut page_rows) = (Vec::new(), at.clone(), false, limit);
+        let mut found = Page::new(limit);
+        let mut empty_from = at.clone();
+        let mut has_skipped = false;
+        let mut page_rows = limit;
         while precedes(&at, &goal) {
             let stop = match self.next(&at, is_forward) {
                 Some((near, far)) if !precedes(&at, near) => {
@@ -43,7 +46,7 @@ impl Emptied {
                 next => next.map(|(near, _)| near).filter(|near| precedes(near, &goal)).unwrap_or(&goal).clone(),
             };
             let page = rows.scan((&at).min(&stop), (&at).max(&stop), direction, page_rows)?;
-            let border = page.get(page_rows - 1).map_or(stop, |(last, _)| sides(last).1);
+            let border = page.last().filter(|_| is_full(&page, page_rows)).map_or(stop, |(last, _)| sides(last).1);
             let mut written = writes.range::<Vec<u8>, _>((&at).min(&border)..(&at).max(&border));
             let mut written =
                 std::iter::from_fn(|| if is_forward { written.next() } else { written.next_back() }).peekable();
@@ -64,9 +67,8 @@ impl Emptied {
                     self.add(empty_from, near);
                 }
                 empty_from = far;
-                found.push(row);
-                if found.len() == limit {
-                    return Ok(found);
+                if !found.push(row) {
+                    return Ok(found.rows);
                 }
             }
             (at, page_rows) = (border, page_rows.saturating_mul(2).min(PAGE_ROWS_MAX));
@@ -74,7 +76,7 @@ impl Emptied {
         if has_skipped {
             self.add(empty_from, goal);
         }
-        Ok(found)
+        Ok(found.rows)
     }
 
     /// Returns the near and the far bound of the first range that extends beyond `at`.

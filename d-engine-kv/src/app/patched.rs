@@ -12,6 +12,7 @@ use bytes::Bytes;
 use d_engine_core::sync::{read_lock, write_lock};
 use d_engine_core::{Direction, Error, KvStore, KvView, Result};
 
+use super::rows::is_full;
 use super::supervision::{in_store, must_outwait};
 use super::view::Rows as _;
 use crate::scan::Present;
@@ -59,7 +60,7 @@ impl LiveStore {
         self.read(|view| Some(view).get(key))
     }
 
-    /// Returns up to `limit` rows. `patches` is called after each read of the store, so it covers every write that the read saw.
+    /// Returns a page of rows. `patches` is called after each read of the store, so it covers every write that the read saw.
     pub(super) fn scan<P: Deref<Target = Patches>>(
         &self,
         (start, end): (&[u8], &[u8]),
@@ -69,10 +70,10 @@ impl LiveStore {
     ) -> Result<Vec<(Bytes, Bytes)>> {
         let (mut start, mut end, mut found) = (start.to_vec(), end.to_vec(), Vec::new());
         let (is_forward, mut page_rows) = (direction == Direction::Forward, limit.min(PAGE_ROWS_MAX));
-        while found.len() < limit && start < end {
+        while !is_full(&found, limit) && start < end {
             let page = self.read(|view| Some(view).scan(&start, &end, direction, page_rows))?;
             // The bound between the keys that this page covers and the rest.
-            let border = match page.get(page_rows - 1) {
+            let border = match page.last().filter(|_| is_full(&page, page_rows)) {
                 Some((last, _)) if is_forward => [&last[..], &[0]].concat(),
                 Some((last, _)) => last.to_vec(),
                 None if is_forward => end.clone(),

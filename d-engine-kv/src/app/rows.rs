@@ -3,17 +3,61 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use d_engine_core::{Direction, Result};
+use d_engine_core::{Direction, Error, Result};
+
+use crate::stub::ValueRef;
+
+/// A page of a scan ends once its rows reach this many bytes.
+const PAGE_BYTES: usize = 4 << 20;
 
 pub(super) type Writes = BTreeMap<Vec<u8>, Option<Bytes>>;
+/// The written values that have been staged, by full key. [`Writes`] has an empty value for each, unless the key was deleted since.
+pub(super) type Staged = BTreeMap<Vec<u8>, ValueRef>;
 
 /// The values that a view reads, by full key.
 pub(super) trait Rows {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>>;
+
+    /// Returns the first page of a range. Further rows may follow if it [is full](is_full).
     fn scan(&self, start: &[u8], end: &[u8], direction: Direction, limit: usize) -> Result<Vec<(Bytes, Bytes)>>;
+
+    /// Stages a written value if it must not stay in memory.
+    fn stage(&self, _value: &[u8]) -> Result<Option<ValueRef>> {
+        Ok(None)
+    }
+
+    /// Reads a value that [`stage`](Self::stage) has taken.
+    fn staged(&self, _value: ValueRef) -> Result<Bytes> {
+        Err(Error::backend("these rows have no staged values"))
+    }
 
     /// Whether nobody waits for the request any more.
     fn is_abandoned(&self) -> bool {
         false
     }
+}
+
+/// Collects one page of a scan.
+pub(super) struct Page {
+    pub(super) rows: Vec<(Bytes, Bytes)>,
+    limit: usize,
+    bytes: usize,
+}
+
+impl Page {
+    pub(super) fn new(limit: usize) -> Self {
+        Self { rows: Vec::new(), limit, bytes: 0 }
+    }
+
+    /// Adds a row, and returns whether there is room for another.
+    pub(super) fn push(&mut self, (key, value): (Bytes, Bytes)) -> bool {
+        self.bytes += key.len() + value.len();
+        self.rows.push((key, value));
+        self.rows.len() < self.limit && self.bytes < PAGE_BYTES
+    }
+}
+
+/// Whether a page has ended for lack of room.
+pub(super) fn is_full(rows: &[(Bytes, Bytes)], limit: usize) -> bool {
+    rows.len() >= limit || rows.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() >= PAGE_BYTES
 }

@@ -15,6 +15,7 @@ use crate::change::Change;
 use crate::installed::Installed;
 use crate::layout::Bookkeeping;
 use crate::record::Record;
+use crate::stub::is_stub;
 use crate::tables::Tables;
 
 /// Gives other threads access to an application's code and state. It does not keep the store open.
@@ -134,19 +135,33 @@ impl Runtime {
     /// Fails if the store does, or if a snapshot replaces the state in the meantime.
     pub fn query(&self, query: &[u8], is_abandoned: &Arc<AtomicBool>) -> Result<Option<(KvAnswer, LogId)>> {
         let handler = self.handler.as_deref().ok_or_else(|| Error::unsupported("this program runs no application"))?;
-        let (link, is_abandoned) = (Arc::clone(&self.link), Arc::clone(is_abandoned));
-        let past = Arc::new(Past { link, replaced: Mutex::default(), is_interrupted: false.into(), is_abandoned });
+        loop {
+            let past = Arc::new(Past {
+                link: Arc::clone(&self.link),
+                replaced: Mutex::default(),
+                is_interrupted: false.into(),
+                must_restart: false.into(),
+                is_abandoned: Arc::clone(is_abandoned),
+            });
+            match self.query_once(handler, query, &past) {
+                Err(_) if past.must_restart.load(Ordering::SeqCst) && !past.is_abandoned() => {}
+                result => return result,
+            }
+        }
+    }
+
+    fn query_once(&self, handler: &dyn Handler, query: &[u8], past: &Arc<Past>) -> Result<Option<(KvAnswer, LogId)>> {
         let (app, book) = self.between_chunks(|tables| {
             let mut queries = lock(&self.link.queries);
             queries.retain(|query| query.strong_count() > 0);
-            queries.push(Arc::downgrade(&past));
+            queries.push(Arc::downgrade(past));
             drop(queries);
             (tables.app.clone(), self.store().read(Bookkeeping::load))
         })?;
         let Bookkeeping { revision, last_applied, .. } = book?;
         let answer = match app {
             Some(app) if app.migrating_from.is_some() => return Ok(None),
-            Some(app) => queries::evaluate(&*self.handler_for(&app)?, &*past, &app, query, revision)?,
+            Some(app) => queries::evaluate(&*self.handler_for(&app)?, &**past, &app, query, revision)?,
             None => {
                 let app = Installed::new(handler.name().to_owned(), handler.version());
                 queries::evaluate(handler, &None::<&dyn KvView>, &app, query, revision)?
@@ -240,6 +255,11 @@ impl Attached {
             for Change { key, prev, .. } in changes {
                 let key = &key[1..];
                 if key.strip_prefix(&app.keys.start[..]).is_some_and(is_row_key) && !replaced.contains_key(key) {
+                    if prev.as_deref().is_some_and(is_stub) {
+                        past.must_restart.store(true, Ordering::SeqCst);
+                        past.is_interrupted.store(true, Ordering::SeqCst);
+                        break;
+                    }
                     let value = prev.clone().map(Record::decode).transpose()?.map(Record::into_value);
                     replaced.insert(key.to_vec(), Patch { value, base: 0 });
                 }
@@ -268,6 +288,8 @@ struct Past {
     link: Arc<Link>,
     replaced: Mutex<Patches>,
     is_interrupted: AtomicBool,
+    /// It was interrupted because one entry replaced more rows than fit in memory.
+    must_restart: AtomicBool,
     is_abandoned: Arc<AtomicBool>,
 }
 

@@ -8,13 +8,16 @@ use d_engine_core::command::{AppError, MAX_KEY_LEN};
 use d_engine_core::{Direction, Error, KvView, Result};
 
 use super::merge::Emptied;
+use super::rows::{Page, Staged, is_full};
 pub(super) use super::rows::{Rows, Writes};
 use super::supervision::{halt_application, is_stack_short};
 use crate::installed::Installed;
 use crate::layout::{StoreRange, user_key, with_store_key};
 use crate::overlay::Overlay;
 use crate::record::Record;
-use crate::scan::Scan;
+use crate::scan::{Present, Scan};
+use crate::staging::read_value;
+use crate::stub::ValueRef;
 
 /// Read access to an application's rows.
 ///
@@ -26,6 +29,7 @@ pub struct View<'a> {
     pub(super) app: &'a Installed,
     /// What the current command has written, by full key. `None` deletes the key.
     pub(super) writes: Writes,
+    pub(super) staged: Staged,
     emptied: RefCell<Emptied>,
     pub(super) next_event: u64,
     /// The first rule that the request broke.
@@ -35,12 +39,21 @@ pub struct View<'a> {
     is_reading: Cell<bool>,
 }
 
+/// What a scan returns.
+#[derive(Clone, Copy)]
+pub(super) enum Fetch {
+    Rows,
+    /// The values are empty.
+    Keys,
+}
+
 impl<'a> View<'a> {
     pub(super) fn new(rows: &'a dyn Rows, app: &'a Installed) -> Self {
         Self {
             rows,
             app,
             writes: Writes::new(),
+            staged: Staged::new(),
             emptied: RefCell::default(),
             next_event: app.next_event,
             misuse: OnceCell::new(),
@@ -57,6 +70,17 @@ impl<'a> View<'a> {
     /// Returns up to `limit` keys and values from `start` (inclusive) to `end` (exclusive), in the order of `direction`. If `end` is
     /// `None`, the range extends to the last row.
     pub fn range(&self, start: &[u8], end: Option<&[u8]>, direction: Direction, limit: usize) -> Vec<(Bytes, Bytes)> {
+        self.fetch_range(start, end, direction, limit, Fetch::Rows)
+    }
+
+    pub(super) fn fetch_range(
+        &self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        direction: Direction,
+        limit: usize,
+        fetch: Fetch,
+    ) -> Vec<(Bytes, Bytes)> {
         let (dot, after_dot): (&[u8], &[u8]) = (b".", b"/");
         let mut parts = [(start, Some(end.map_or(dot, |end| end.min(dot)))), (start.max(after_dot), end)];
         if direction == Direction::Backward {
@@ -64,7 +88,7 @@ impl<'a> View<'a> {
         }
         let mut found = Vec::new();
         for (start, end) in parts {
-            found.extend(self.scan(start, end, direction, limit - found.len()));
+            found.extend(self.scan(start, end, direction, limit - found.len(), fetch));
         }
         found
     }
@@ -116,18 +140,28 @@ impl<'a> View<'a> {
     }
 
     /// Sets a key, and returns what the command has written to it before.
-    pub(super) fn put_full(&mut self, key: Vec<u8>, value: Bytes) -> Option<Bytes> {
+    pub(super) fn put_full(&mut self, key: Vec<u8>, mut value: Bytes) -> Option<Bytes> {
         self.emptied.get_mut().note_put(&key);
+        self.staged.remove(&key);
+        if let Some(staged) = self.read(|| self.rows.stage(&value)) {
+            self.staged.insert(key.clone(), staged);
+            value = Bytes::new();
+        }
         self.writes.insert(key, Some(value)).flatten()
     }
 
     pub(super) fn get_full(&self, key: &[u8]) -> Option<Bytes> {
         match self.writes.get(key) {
-            Some(written) => written.clone(),
+            Some(written) => written.clone().map(|value| self.resolve(key, value)),
             // No such key exists, and a store may fail on it.
             None if key.len() > MAX_KEY_LEN => None,
             None => self.read(|| self.rows.get(key)),
         }
+    }
+
+    /// Returns `value`, or the staged value for which it is a placeholder.
+    fn resolve(&self, key: &[u8], value: Bytes) -> Bytes {
+        self.staged.get(key).map_or(value, |staged| self.read(|| self.rows.staged(*staged)))
     }
 
     /// Like [`range`](View::range), but includes the keys that start with a dot.
@@ -137,6 +171,7 @@ impl<'a> View<'a> {
         end: Option<&[u8]>,
         direction: Direction,
         limit: usize,
+        fetch: Fetch,
     ) -> Vec<(Bytes, Bytes)> {
         if limit == 0 || end.is_some_and(|end| end <= start) {
             return Vec::new();
@@ -147,13 +182,39 @@ impl<'a> View<'a> {
             key.truncate(MAX_KEY_LEN + 1);
             key
         };
-        let start = bound(start);
-        let end = end.map_or_else(|| self.app.keys.end.as_deref().unwrap_or_default().to_vec(), bound);
-        let found = self.read(|| match self.writes.range::<Vec<u8>, _>(&start..&end).next() {
-            Some(_) => self.emptied.borrow_mut().scan((self.rows, &self.writes), (start, end), direction, limit),
-            None => self.rows.scan(&start, &end, direction, limit),
-        });
-        found.into_iter().map(|(key, value)| (key.slice(self.app.keys.start.len()..), value)).collect()
+        let mut start = bound(start);
+        let mut end = end.map_or_else(|| self.app.keys.end.as_deref().unwrap_or_default().to_vec(), bound);
+        let prefix_len = self.app.keys.start.len();
+        let mut found = Vec::new();
+        while start < end {
+            let left = limit - found.len();
+            let mut page = self.read(|| match self.writes.range::<Vec<u8>, _>(&start..&end).next() {
+                Some(_) => {
+                    let range = (start.clone(), end.clone());
+                    self.emptied.borrow_mut().scan((self.rows, &self.writes), range, direction, left)
+                }
+                None => self.rows.scan(&start, &end, direction, left),
+            });
+            match page.last().filter(|_| page.len() < left && is_full(&page, left)) {
+                Some((last, _)) if direction == Direction::Forward => start = [&last[..], &[0]].concat(),
+                Some((last, _)) => end = last.to_vec(),
+                None => end.clear(),
+            }
+            for row in &mut page {
+                let (key, value) = std::mem::take(row);
+                *row = match fetch {
+                    Fetch::Rows => (key.slice(prefix_len..), self.resolve(&key, value)),
+                    // A scanned key may share its allocation with the value.
+                    Fetch::Keys => (Bytes::copy_from_slice(&key[prefix_len..]), Bytes::new()),
+                };
+            }
+            if found.is_empty() {
+                found = page;
+            } else {
+                found.append(&mut page);
+            }
+        }
+        found
     }
 
     fn read<T: Default>(&self, read: impl FnOnce() -> Result<T>) -> T {
@@ -192,21 +253,27 @@ pub(super) fn is_row_key(key: &[u8]) -> bool {
     key.first().is_some_and(|first| *first != b'.')
 }
 
-/// For commands. The overlay keeps each record, so a chunk reads it only once.
+/// For commands. Within its budget, the overlay keeps each record, so a chunk reads it only once.
 impl Rows for RefCell<&mut Overlay<'_>> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         let mut overlay = self.borrow_mut();
         let place = overlay.place(key)?;
-        Ok(overlay.record(place).cloned().map(Record::into_value))
+        overlay.value(place)
     }
 
     fn scan(&self, start: &[u8], end: &[u8], direction: Direction, limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
-        let mut found = Vec::new();
-        self.borrow().walk(StoreRange::of_keys(start, Some(end)), direction).each(&mut |key, record| {
-            found.push((user_key(&key), record.into_value()));
-            Ok(found.len() < limit)
-        })?;
-        Ok(found)
+        let mut page = Page::new(limit);
+        let mut add = |key, record: Record| Ok(page.push((user_key(&key), record.into_value())));
+        self.borrow().walk(StoreRange::of_keys(start, Some(end)), direction).each(&mut add)?;
+        Ok(page.rows)
+    }
+
+    fn stage(&self, value: &[u8]) -> Result<Option<ValueRef>> {
+        self.borrow_mut().hold_or_stage(value)
+    }
+
+    fn staged(&self, value: ValueRef) -> Result<Bytes> {
+        read_value(&Present(self.borrow().store()), value)
     }
 }
 
@@ -219,11 +286,13 @@ impl Rows for Option<&dyn KvView> {
 
     fn scan(&self, start: &[u8], end: &[u8], direction: Direction, limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
         let Some(view) = self else { return Ok(Vec::new()) };
-        let (mut scan, mut found) =
-            (Scan::new(*view, StoreRange::of_keys(start, Some(end)), direction, limit), Vec::new());
+        let mut scan = Scan::new(*view, StoreRange::of_keys(start, Some(end)), direction, limit);
+        let mut page = Page::new(limit);
         while let Some((key, record)) = scan.next()? {
-            found.push((key, record.into_value()));
+            if !page.push((key, record.into_value())) {
+                break;
+            }
         }
-        Ok(found)
+        Ok(page.rows)
     }
 }

@@ -20,18 +20,18 @@ impl<'a> SweptView<'a> {
         Ok(Self { stored, removals: Removal::load(stored)? })
     }
 
-    /// If `key` belongs to a deleted record that is still stored, adds the writes that remove the record.
-    pub(super) fn remove_hidden(&self, key: &Bytes, batch: &mut WriteBatch) -> Result<()> {
+    /// If `key` belongs to a deleted record that is still stored, adds the writes that remove the record, and returns its length.
+    pub(super) fn remove_hidden(&self, key: &Bytes, batch: &mut WriteBatch) -> Result<usize> {
         let user_key = match (Place::of(key), VersionKey::of(key)) {
             (Some(Place::User), _) => key.slice(1..),
             (Some(Place::Leased { key: user_key, .. }), _) => key.slice_ref(user_key),
             (_, Some(_)) => VersionKey::into_user_key(key.clone()),
-            _ => return Ok(()),
+            _ => return Ok(0),
         };
-        if let Some((removal, record)) = self.deleted(&user_key)? {
-            removal.remove(store_key(&user_key), record, batch);
-        }
-        Ok(())
+        let Some((removal, record)) = self.deleted(&user_key)? else { return Ok(0) };
+        let len = record.bytes().len();
+        removal.remove(store_key(&user_key), record, batch);
+        Ok(len)
     }
 
     /// The stored record of a key and the removal that deleted it, if there is one.
@@ -205,11 +205,12 @@ impl KvView for SweptView<'_> {
             (Some((last, _)), Direction::Forward) => end = last.clone(),
             (Some((last, _)), Direction::Backward) => start = last.clone(),
         }
-        let stored = found.len();
         for removal in self.removals.iter().filter(|removal| removal.keeps_history) {
+            let before = found.len();
             self.add_versions(removal, [&start, &end], whole, direction, &mut found)?;
-        }
-        if found.len() > stored {
+            if found.len() == before {
+                continue;
+            }
             found.sort_by(|left, right| match direction {
                 Direction::Forward => left.0.cmp(&right.0),
                 Direction::Backward => right.0.cmp(&left.0),

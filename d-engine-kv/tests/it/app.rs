@@ -214,6 +214,25 @@ fn a_large_deletion_that_is_still_pending_does_not_touch_new_rows() {
 }
 
 #[test]
+fn commands_and_timers_read_back_the_values_that_they_have_staged() {
+    let staging = support::machine_on(support::TestStore::with_views()).with_apply_budget(0);
+    let [found, expected] = [staging, machine()].map(|machine| {
+        let machine = with_script(machine, 1);
+        let commands = [
+            KvCommand::HistoryLimit { keep_ms: Some(0) },
+            install(1),
+            call("put a 1;put b 2;put c 3;put d 4;get b;put b ;remove c;get b;get c;put d 5;up 9 ;down 2 ;emit 2"),
+            call("put a 6;put e 7;refuse"),
+            call("at 1 x put a 8,put e 9;at 2 y up 9 ,put a 10,remove e;at 3 z put f 1;cancel z"),
+            fire(5),
+            call("up 9 "),
+        ];
+        (outcomes(&machine, 1, &commands), digest(&machine))
+    });
+    assert_eq!(found, expected);
+}
+
+#[test]
 fn time_never_goes_back_and_random_numbers_follow_from_the_seed() {
     let machine = installed();
     let at = |time_ms, script| output(run(&machine, stamped(Stamp::new(time_ms, 0), script)));

@@ -11,6 +11,7 @@ mod jump;
 mod large_deletions;
 mod leases;
 mod machine;
+mod memory_budget;
 mod past_pages;
 mod sessions;
 mod snapshot;

@@ -7,7 +7,7 @@ use d_engine_core::{Direction, Result};
 use super::{Executor, Step};
 use crate::app::context::{DIGITS, digits, parse_digits};
 use crate::app::effects::Verdict;
-use crate::app::view::{Rows as _, Writes};
+use crate::app::view::{Fetch, Rows as _, Writes};
 
 const ONCE: &[u8] = b".once/";
 const EXPIRY: &[u8] = b".expiry/";
@@ -44,7 +44,7 @@ impl Executor {
         if self.app.next_expiry_ms.is_some_and(|at_ms| at_ms <= now_ms) {
             // A leader of version 0.3.2 may have added keys that expire before `next_expiry_ms`.
             let view = self.view();
-            let keys = view.scan(EXPIRY, Some(AFTER_EXPIRY), Direction::Forward, EXPIRED_PER_STEP + 1);
+            let keys = view.scan(EXPIRY, Some(AFTER_EXPIRY), Direction::Forward, EXPIRED_PER_STEP + 1, Fetch::Keys);
             let deadline = |(key, _): &(Bytes, Bytes)| parse_digits(&key[EXPIRY.len()..]);
             let expired = keys.partition_point(|row| deadline(row) <= Some(now_ms)).min(EXPIRED_PER_STEP);
             for (key, _) in &keys[..expired] {

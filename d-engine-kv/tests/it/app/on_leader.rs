@@ -348,6 +348,18 @@ fn a_query_keeps_its_point_in_time_and_does_not_delay_writes() {
     run(&machine, call("put c 3"));
     barrier.wait();
     assert_eq!(query.join().unwrap(), KvAnswer::App { answer: "b=1,c=1, e=1,c=1,b=1, - 1".into(), revision: 1 });
+
+    // If an entry replaces more than fits in memory, the query starts again at the new revision.
+    let machine = crate::support::machine_on(crate::support::TestStore::with_views());
+    let machine = machine.with_apply_budget(0).with_watch_history(0).with_handler(Arc::new(Pausing(barrier.clone())));
+    run(&machine, install(1));
+    run(&machine, call("put a 1;put b 1"));
+    let runtime = self::runtime(&machine);
+    let query = std::thread::spawn(move || runtime.query(b"", &Arc::default()).unwrap().unwrap().0);
+    barrier.wait();
+    run(&machine, call("put a 2;put b 2"));
+    (0..3).for_each(|_| _ = barrier.wait());
+    assert_eq!(query.join().unwrap(), KvAnswer::App { answer: "a=2,b=2, b=2,a=2, 2 2".into(), revision: 2 });
 }
 
 #[test]
