@@ -28,8 +28,9 @@ enum Attempt {
     Waits(Commands),
 }
 
-/// The entries `first..=last`, which the state machine receives in one call.
+/// The entries `first..=last`, which the state machine receives together.
 struct Chunk {
+    /// Advances when a part of the chunk has been applied and answered.
     first: u64,
     last: u64,
     term: Option<u64>,
@@ -96,24 +97,29 @@ impl Applier {
 
     fn apply_chunk(&mut self, first: u64, last: u64, entries: Vec<Entry>, events: &EventLoop) -> Result<(), Error> {
         self.snapshots.wait_for_memory();
-        let (chunk, commands) = self.begin(first, last, entries)?;
-        let applied = match self.attempt(commands) {
-            Ok(Attempt::Done(results)) => Ok(results),
-            Ok(Attempt::Waits(commands)) => self.runtime.block_on(commands),
-            Err(error) => Err(error),
-        };
-        self.settle(&chunk, applied, events)
+        let (mut chunk, commands) = self.begin(first, last, entries)?;
+        let applied = self.attempt_and_wait(&mut chunk, commands);
+        self.settle(&mut chunk, applied, events)
+    }
+
+    fn attempt_and_wait(&mut self, chunk: &mut Chunk, commands: Vec<Entry>) -> Result<Vec<ApplyResult>, Error> {
+        match self.attempt(chunk, commands)? {
+            Attempt::Done(results) => Ok(results),
+            Attempt::Waits(commands) => self.runtime.block_on(commands),
+        }
     }
 
     /// Handles the result of the first attempt. Retries the chunk during a resource shortage, and then responds to the callers.
     fn settle(
         &mut self,
-        chunk: &Chunk,
+        chunk: &mut Chunk,
         applied: Result<Vec<ApplyResult>, Error>,
         events: &EventLoop,
     ) -> Result<(), Error> {
         let mut applied = Some(applied);
-        let results = self.retry(events, || applied.take().unwrap_or_else(|| self.apply_again(chunk)))?;
+        let queue = Arc::clone(&self.snapshots.queue);
+        let attempt = || applied.take().unwrap_or_else(|| self.apply_again(chunk));
+        let results = retry_while_short("applying", events, || is_over(&queue), attempt)?;
         if let Some(applied) = self.unrecorded(chunk) {
             self.retry(events, || advance(&*self.machine, applied))?;
         }
@@ -127,12 +133,12 @@ impl Applier {
     }
 
     /// The failed attempt consumed the entries, so they are read from the log again.
-    fn apply_again(&self, chunk: &Chunk) -> Result<Vec<ApplyResult>, Error> {
+    fn apply_again(&mut self, chunk: &mut Chunk) -> Result<Vec<ApplyResult>, Error> {
         let entries = self.read_log(|| self.runtime.block_on(self.log.get_entries(chunk.first..=chunk.last)));
         let mut entries = entries.map_err(in_log(chunk.first, chunk.last))?;
         check_whole(chunk.first, chunk.last, &entries)?;
         entries.retain(|entry| entry.kind == EntryKind::Command);
-        self.runtime.block_on(self.machine.apply(entries))
+        self.attempt_and_wait(chunk, entries)
     }
 
     fn read_log(&self, read: impl FnMut() -> Result<Vec<Entry>, Error>) -> Result<Vec<Entry>, Error> {
@@ -145,8 +151,8 @@ impl Applier {
 
     /// [`apply`](Applier::apply) for a thread that must not block. If the call is pending, the chunk is left unfinished.
     pub(super) fn apply_at_once(&mut self, first: u64, last: u64, entries: Vec<Entry>) -> Result<(), Error> {
-        let (chunk, commands) = self.begin(first, last, entries)?;
-        let commands = match self.attempt(commands) {
+        let (mut chunk, commands) = self.begin(first, last, entries)?;
+        let commands = match self.attempt(&mut chunk, commands) {
             // Persisting `last_applied` may block.
             Ok(Attempt::Done(results)) if self.unrecorded(&chunk).is_some() => begun(std::future::ready(Ok(results))),
             Ok(Attempt::Done(results)) => {
@@ -163,11 +169,14 @@ impl Applier {
     }
 
     /// Starts applying the commands, and records how long that takes.
-    fn attempt(&mut self, commands: Vec<Entry>) -> Result<Attempt, Error> {
+    fn attempt(&mut self, chunk: &mut Chunk, commands: Vec<Entry>) -> Result<Attempt, Error> {
         if commands.is_empty() {
             return Ok(Attempt::Done(Vec::new()));
         }
         let (count, since) = (commands.len(), Instant::now());
+        if let Some(results) = self.apply_in_parts(chunk, &commands)? {
+            return Ok(self.done(results, count, since));
+        }
         let machine = Arc::clone(&self.machine);
         let mut commands: Commands = begun(async move { machine.apply(commands).await });
         let work = &self.snapshots.work;
@@ -180,11 +189,30 @@ impl Applier {
                 Ok(results)
             })));
         };
-        let results = applied?;
+        Ok(self.done(applied?, count, since))
+    }
+
+    fn done(&mut self, results: Vec<ApplyResult>, count: usize, since: Instant) -> Attempt {
         let time = since.elapsed();
-        work.applied(count, time);
+        self.snapshots.work.applied(count, time);
         self.pace.took(count, time);
-        Ok(Attempt::Done(results))
+        Attempt::Done(results)
+    }
+
+    /// Returns the results of the last part, or `None` if the state machine does not apply parts. The other parts are answered
+    /// immediately, because the responses to a whole chunk may not fit in memory.
+    fn apply_in_parts(&mut self, chunk: &mut Chunk, mut commands: &[Entry]) -> Result<Option<Vec<ApplyResult>>, Error> {
+        loop {
+            let within = self.runtime.enter();
+            let Some(results) = self.machine.apply_part(commands)? else { return Ok(None) };
+            drop(within);
+            commands = &commands[results.len()..];
+            let Some(next) = commands.first() else { return Ok(Some(results)) };
+            chunk.first = next.index;
+            self.applied.store(next.index - 1, Ordering::Release);
+            let is_later = |decided: &Decided| matches!(decided, Decided::Applied(at, _) if at.index >= next.index);
+            self.reply(self.decided.iter().position(is_later).unwrap_or(self.decided.len()), results);
+        }
     }
 
     /// Checks the entries and returns the commands among them.
@@ -216,11 +244,16 @@ impl Applier {
         if let Some(term) = chunk.term {
             self.clock.applied(term);
         }
+        self.reply(self.decided.len(), results);
+    }
+
+    /// Replies to the first `callers` of the decided writes, and to the reads that can proceed.
+    fn reply(&mut self, callers: usize, results: Vec<ApplyResult>) {
         if let Some(checks) = &mut self.checks {
             checks.answered(&results);
         }
         let mut results = results.into_iter().peekable();
-        for decided in self.decided.drain(..) {
+        for decided in self.decided.drain(..callers) {
             match decided {
                 Decided::Applied(at, reply) => {
                     while results.next_if(|result| result.index < at.index).is_some() {}
@@ -255,12 +288,12 @@ impl Applier {
 
     /// Completes the unfinished chunk, if there is one, and returns the jobs that were dequeued after it.
     pub(super) fn finish(&mut self, events: &EventLoop) -> Vec<ApplyJob> {
-        let Some(Unfinished { chunk, commands, rest }) = self.unfinished.take() else {
+        let Some(Unfinished { mut chunk, commands, rest }) = self.unfinished.take() else {
             return std::mem::take(&mut self.jobs);
         };
         let (first, last) = (chunk.first, chunk.last);
         let applied = self.runtime.block_on(commands);
-        let result = self.settle(&chunk, applied, events);
+        let result = self.settle(&mut chunk, applied, events);
         self.report(first, last, result, events);
         rest
     }

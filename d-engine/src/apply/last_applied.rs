@@ -7,8 +7,17 @@ use d_engine_core::{Entry, Error, LogId, StateMachine};
 /// Applies commands outside a running node. Blocks.
 pub(crate) async fn apply_and_advance(machine: &dyn StateMachine, commands: Vec<Entry>) -> Result<(), Error> {
     let Some(last) = commands.last().map(Entry::id) else { return Ok(()) };
-    machine.apply(commands).await?;
+    apply_unanswered(machine, commands).await?;
     if lags(machine, last) { advance(machine, last) } else { Ok(()) }
+}
+
+/// Applies commands whose responses nobody needs, if possible without holding all of them in memory.
+pub(crate) async fn apply_unanswered(machine: &dyn StateMachine, mut commands: Vec<Entry>) -> Result<(), Error> {
+    while !commands.is_empty() {
+        let Some(results) = machine.apply_part(&commands)? else { return machine.apply(commands).await.map(drop) };
+        commands.drain(..results.len());
+    }
+    Ok(())
 }
 
 pub(super) fn lags(machine: &dyn StateMachine, applied: LogId) -> bool {

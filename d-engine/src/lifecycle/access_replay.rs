@@ -11,6 +11,7 @@ use tokio::runtime::Handle;
 use super::recovery::Stores;
 use crate::NodeConfig;
 use crate::apply::access_floor::{AccessFloor, Floor};
+use crate::apply::last_applied::apply_unanswered;
 use crate::damage::Stage;
 use crate::util::threads::catch;
 
@@ -90,9 +91,7 @@ async fn apply_through(
         }
         next += entries.len() as u64;
         entries.retain(|entry| entry.kind == EntryKind::Command);
-        if !entries.is_empty() {
-            machine.apply(entries).await?;
-        }
+        apply_unanswered(machine, entries).await?;
     }
     Ok(())
 }

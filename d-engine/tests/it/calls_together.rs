@@ -1,10 +1,12 @@
 //! Puts or reads that reach a node in one frame share one call, and each has the result that it would have alone.
 #![cfg(feature = "server")]
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine::access::{AccessRights, AccessToken, KeySpan};
-use d_engine::{Client, ClientError, ClientOptions, Node, NodeConfig, ReadMode, Reason};
+use d_engine::mem::{MemKvStore, MemStorageEngine};
+use d_engine::{Client, ClientError, ClientOptions, KvStateMachine, Node, NodeConfig, ReadMode, Reason};
 use futures_util::future::join_all;
 
 use crate::support::{OverTcp, WITHIN, alone_in_memory, builder, eventually, in_memory, ready, shut_down};
@@ -31,6 +33,17 @@ async fn writes_of_a_frame_are_applied_in_their_order_and_each_gets_its_own_answ
     let is_too_large = |why: &_| matches!(why, Err(ClientError::Rejected { why: Reason::ValueTooLarge { .. } }));
     assert!(refused.iter().all(is_too_large), "{refused:?}");
     assert_eq!(client.get("k").await.unwrap().value.unwrap(), "28");
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn writes_that_are_applied_in_several_parts_each_get_their_own_response() {
+    let machine = KvStateMachine::new(MemKvStore::new()).unwrap().with_apply_budget(1_000);
+    let node = builder(NodeConfig::for_dir("unused").listen("127.0.0.1:0"));
+    let node = ready(node.storage_engine(Arc::new(MemStorageEngine::new())).state_machine(Arc::new(machine))).await;
+    let client = client_of(&node);
+    let puts = join_all((0..60).map(|number| client.put("k", number.to_string()))).await;
+    assert!(puts.into_iter().map(|put| put.unwrap().revision).eq(1..=60));
     node.shutdown().await.unwrap();
 }
 
