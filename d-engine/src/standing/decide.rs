@@ -3,6 +3,8 @@
 mod empty;
 mod member;
 #[cfg(all(test, feature = "server"))]
+mod recorded;
+#[cfg(all(test, feature = "server"))]
 mod tests;
 
 use std::time::Duration;

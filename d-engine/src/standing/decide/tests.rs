@@ -6,26 +6,32 @@ use super::*;
 use crate::data_dir::cluster_id::{founded, restored_incarnation};
 use crate::standing::survey::Link;
 
-const OURS: u128 = 7;
-const RUNNING: Phase = Phase::Running { is_formed: true, is_membership_committed: true, has_state: true };
+pub(super) const OURS: u128 = 7;
+pub(super) const RUNNING: Phase = Phase::Running { is_formed: true, is_membership_committed: true, has_state: true };
 
 /// Node 1 at a:1, whose incarnation is 11.
-fn config(layout: &str) -> NodeConfig {
-    let config = NodeConfig::new(1, "n1").advertise("a:1");
+pub(super) fn config(layout: &str) -> NodeConfig {
+    let config = NodeConfig::new(1, "n1").listen("0.0.0.0:1").advertise("a:1");
     match layout {
         "alone" => config,
         "peers" => config.peers([(1, "a:1"), (2, "b:1")]),
         "join" => config.join("b:1"),
         "derived" => NodeConfig::for_dir("n1").advertise("a:1").seeds(["a:1"]),
+        "derived-later" => NodeConfig::for_dir("n1").advertise("a:1").seeds(["b:1"]),
         seeds => config.seeds(seeds.split(',')),
     }
 }
 
-fn member(node: u64, address: &str, incarnation: u128) -> MemberStatus {
+pub(super) fn member(node: u64, address: &str, incarnation: u128) -> MemberStatus {
     MemberStatus { node, address: address.into(), incarnation, kind: "voter".into(), ..MemberStatus::default() }
 }
 
-fn response(address: &str, cluster: u128, leads: bool, members: impl IntoIterator<Item = MemberStatus>) -> Other {
+pub(super) fn response(
+    address: &str,
+    cluster: u128,
+    leads: bool,
+    members: impl IntoIterator<Item = MemberStatus>,
+) -> Other {
     let (role, leader) = (if leads { "leader" } else { "follower" }.into(), leads.then_some(2));
     let members = members.into_iter().chain([member(2, address, 22)]).collect();
     let status = NodeStatus { node: 2, cluster, role, leader, members, term: 2, ..NodeStatus::default() };
@@ -39,7 +45,7 @@ fn survey(other: Other) -> Survey {
     Survey { responses: vec![other], callers: vec![caller], ..Survey::default() }
 }
 
-fn me<'a>(config: &'a NodeConfig, layout: &'a Layout, cluster: u128) -> Me<'a> {
+pub(super) fn me<'a>(config: &'a NodeConfig, layout: &'a Layout, cluster: u128) -> Me<'a> {
     let node = config.presumed_id();
     let members = Vec::from_iter((cluster != 0).then(|| member(node, "a:1", 11)));
     let status = NodeStatus { node, cluster, incarnation: 11, members, ..NodeStatus::default() };
