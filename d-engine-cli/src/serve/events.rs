@@ -88,7 +88,8 @@ impl Logged {
         }
         if status.waiting_for != self.waiting_for {
             self.waiting_for.clone_from(&status.waiting_for);
-            if !status.waiting_for.is_empty() {
+            // A failure says more, such as the address of a seed whose ID is derived.
+            if !status.waiting_for.is_empty() && status.failure.is_none() {
                 let waiting: Vec<String> = status.waiting_for.iter().map(u64::to_string).collect();
                 let waiting = waiting.join(", ");
                 events.push(Event::Warning(format!(

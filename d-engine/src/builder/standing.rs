@@ -14,21 +14,27 @@ use crate::data_dir::{quarantine, repair_marker::read_marker};
 use crate::error::{StartupStep, blocking};
 use crate::lifecycle::{recovery::boot, start::Setup};
 use crate::repair::RepairNotice;
-use crate::standing::decide::{Action, Me, Memory, Phase, decide};
+use crate::standing::Standing;
+use crate::standing::decide::{Action, Me, Memory, Phase, decide, starts_as_configured};
 use crate::standing::survey::Others;
-use crate::standing::{Layout, Standing};
 use crate::{NodeConfig, StartupError};
 
 /// Returns the configuration to run with. A member asks no other node.
 pub(crate) async fn resolve(setup: &Setup, notice: &RepairNotice) -> Result<NodeConfig, StartupError> {
     let Setup { config, storage, layout, expected, .. } = setup;
-    // Only the lowest initial member founds a cluster, and consensus stops it if another one has data.
-    let is_lowest = config.cluster.peers.iter().all(|(node, _)| *node >= config.node.id);
-    let must_check = matches!(layout, Layout::Peers(others) if config.repair.automatic || config.is_networked() && others.is_empty());
-    let (is_durable, is_empty) = (!storage.is_volatile, storage.log.last_index() == 0);
+    let is_durable = !storage.is_volatile;
+    let is_empty = storage.log.last_index() == 0;
     let mut marker = if is_durable { read_marker(config)? } else { None };
-    let may_found = is_lowest && is_durable && is_empty && expected.is_none() && marker.is_none();
-    if !(config.has_seeds() || must_check && may_found) {
+    let me = |incarnation| Me {
+        config,
+        layout,
+        expected: expected.as_ref(),
+        marker: None,
+        status: NodeStatus { incarnation, ..NodeStatus::default() },
+        phase: Phase::Starting { is_durable },
+        is_in_process: setup.router.is_some(),
+    };
+    if starts_as_configured(&Me { marker: marker.as_ref(), ..me(0) }, !is_empty) {
         return Ok(config.clone());
     }
     let (meta, path, step) = (Arc::clone(&storage.meta), config.node.data_dir.clone(), StartupStep::ReadingHardState);
@@ -45,13 +51,12 @@ pub(crate) async fn resolve(setup: &Setup, notice: &RepairNotice) -> Result<Node
 
     let mut others = Others::new(config, setup.router.clone())?;
     others.add(marker.iter().flat_map(|marker| marker.peers.clone()));
-    let (mut seen, mut has_listened, mut waiting) = (others.survey(Vec::new(), false).await, false, None);
+    let mut seen = others.survey(Vec::new(), false).await;
+    let mut waiting = None;
     let (mut resolved, join) = loop {
-        let status = NodeStatus { incarnation: stored.map_or(0, |it| it.incarnation), ..NodeStatus::default() };
-        let phase = Phase::Starting { is_durable, has_listened };
-        let me = Me { config, layout, expected: expected.as_ref(), marker: marker.as_ref(), status, phase };
+        let me = Me { marker: marker.as_ref(), ..me(stored.map_or(0, |it| it.incarnation)) };
         match decide(&me, &seen, &mut Memory::default(), Duration::ZERO) {
-            (Standing::IdTaken(why), _) => return Err(StartupError::Conflict { why }),
+            (Standing::IdTaken(why), _) => return Err(StartupError::Conflict { why: why.to_string() }),
             (_, Some(Action::Start { id, join })) => break (with_id(config, id), join),
             (_, Some(Action::Record(emptied))) => {
                 let (dir, written, step) = (setup.dir.clone(), emptied.clone(), StartupStep::RepairingDirectory);
@@ -64,13 +69,13 @@ pub(crate) async fn resolve(setup: &Setup, notice: &RepairNotice) -> Result<Node
             (standing, _) => {
                 if let (Standing::Waiting(why), None) = (standing, &waiting) {
                     tracing::warn!("{why}");
-                    waiting = Some(why);
+                    waiting = Some(why.to_string());
                 }
                 let callers = others.listen(notice, waiting.as_deref()).await?;
-                if !callers.is_empty() || has_listened {
+                if !callers.is_empty() || seen.has_listened {
                     seen = others.survey(callers, false).await;
                 }
-                has_listened = true;
+                seen.has_listened = true;
             }
         }
     };

@@ -14,7 +14,7 @@ use crate::util::fs::{io_error, make_dir_all, parent, replace};
 use crate::{NodeConfig, StartupError};
 
 /// The cluster that a node expects. Such a node never founds one.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Expected {
     pub(crate) cluster: u128,
     /// The file that names the cluster, unless `cluster.id` does.

@@ -37,7 +37,8 @@ use crate::metrics::Work;
 use crate::node_core::tasks::membership::standing::Task;
 use crate::node_core::tasks::{self, Scrubbed, Startup};
 use crate::node_core::{self, NodeCore, Service};
-use crate::standing::{Layout, survey::Others};
+use crate::standing::Layout;
+use crate::standing::survey::{Others, can_be_called};
 use crate::transport::in_process::{InProcess, LocalRouter};
 use crate::transport::{Alone, Transport};
 #[cfg(feature = "server")]
@@ -90,6 +91,7 @@ async fn run(setup: Setup) -> Started {
     if !is_volatile {
         crate::data_dir::restore_marker::check(&config.node.data_dir)?;
     }
+    let can_be_called = router.is_none() && can_be_called(&config);
     let listener = listen(&mut config, router.is_none()).await?;
     let (recovered, journal, machine) = {
         let (config, clock, runtime) = (config.clone(), Arc::clone(&clock), Handle::current());
@@ -229,7 +231,7 @@ async fn run(setup: Setup) -> Started {
     })?;
     let stores = (!is_volatile).then_some(scrubbed);
     let others = Others::of_running(&node.config, router, &*node.transport);
-    let standing = Task { layout, expected, marker: rejoining, dir: dir.clone(), others };
+    let standing = Task { layout, expected, marker: rejoining, dir: dir.clone(), others, can_be_called };
     threads.extend(tasks::start(&node, Startup { stores, dir, store_dirs, has_restarted, standing, log_sizes }));
     let ending = Arc::new(Shutdown::new(Arc::clone(&node), threads));
     watch_shutdown(setup.shutdown, &ending);

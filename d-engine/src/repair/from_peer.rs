@@ -123,7 +123,7 @@ impl Repair<'_> {
         loop {
             let mut seen = self.survey().await?;
             seen.responses.retain(|other| other.status().cluster == cluster && !other.status().has_failed());
-            seen.check_agreement(cluster).map_err(|why| self.pending(&why))?;
+            seen.check_agreement(cluster).map_err(|why| self.pending(&why.to_string()))?;
             let mut found = seen.responses;
             sources::sort(&mut found);
             for peer in found.iter().filter(|other| other.status().applied >= needed) {

@@ -362,7 +362,7 @@ impl<'a> Repair<'a> {
                         format!("node {} cannot confirm that it is the leader: {error}", leader.status().node)
                     }
                 },
-                Err(why) => why,
+                Err(why) => why.to_string(),
             };
             self.pause(deadline, &why).await?;
         }

@@ -17,12 +17,11 @@ use tokio::time::{Instant, sleep};
 use crate::lifecycle::recovery::boot;
 use crate::lifecycle::start::{hello, open_listeners};
 use crate::repair::RepairNotice;
+use crate::standing::survey::{LISTEN_FOR, can_be_called};
 use crate::transport::connector::Connector;
 use crate::util::sync::lock;
 use crate::{NodeConfig, StartupError};
 
-/// Longer than the longest pause between two attempts of a peer to connect.
-const LISTEN_FOR: Duration = Duration::from_millis(2500);
 /// An application's stream may not close when this node dies. A peer then needs 6 s to notice the silence, and up to 5 s to dial.
 const LISTEN_ON_NETWORK_FOR: Duration = Duration::from_secs(12);
 const POLL: Duration = Duration::from_millis(20);
@@ -34,8 +33,7 @@ pub(super) async fn listen(
     notice: &RepairNotice,
     why: Option<&str>,
 ) -> Result<Vec<Hello>, StartupError> {
-    // Nobody can know a port that the system has yet to choose.
-    if !config.has_network() && config.node.listen.as_ref().is_none_or(|address| address.ends_with(":0")) {
+    if !can_be_called(config) {
         return Ok(Vec::new());
     }
     let connector = Connector::of(config)?;

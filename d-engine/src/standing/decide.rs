@@ -1,23 +1,34 @@
 //! The decision. It performs no I/O and reads no clock.
+//!
+//! A node without data derives an `Intent` from its configuration and a `Finding` from the survey, and matches on the pair.
 
-mod empty;
+mod explain;
+mod finding;
+mod intent;
+mod join;
 mod member;
 #[cfg(all(test, feature = "server"))]
 mod recorded;
+mod start;
 #[cfg(all(test, feature = "server"))]
 mod tests;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use d_engine_api::{MemberStatus, NodeStatus, Operation};
+use d_engine_api::{Hello, MemberStatus, NodeStatus, Operation};
 use d_engine_raft::NodeId;
 
-use super::survey::{Other, Survey, is_own_address};
+use super::entry::{self, Entry};
+use super::reason::Reason;
+use super::survey::{Other, Survey};
 use super::{Layout, Standing};
 use crate::NodeConfig;
 use crate::damage::Marker;
 use crate::data_dir::identity_file::Expected;
-pub(crate) use empty::refused;
+use intent::Intent;
+pub(crate) use join::refused;
+pub(crate) use start::starts_as_configured;
 
 /// For how many minimum election timeouts an incarnation must have been silent before it is replaced.
 const SILENT_TIMEOUTS: u32 = 10;
@@ -32,11 +43,12 @@ pub(crate) struct Me<'a> {
     /// Before the start, it has only the stored incarnation, or 0.
     pub(crate) status: NodeStatus,
     pub(crate) phase: Phase,
+    pub(crate) is_in_process: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Phase {
-    Starting { is_durable: bool, has_listened: bool },
+    Starting { is_durable: bool },
     Running { is_formed: bool, is_membership_committed: bool, has_state: bool },
 }
 
@@ -54,8 +66,8 @@ pub(crate) enum Action<'a> {
     Record(Marker),
     FinishRejoin,
     /// Stop, so that the next start sets the stores aside for this reason.
-    SetAside(String),
-    Warn(String),
+    SetAside(Reason),
+    Warn(Reason),
 }
 
 pub(crate) type Decision<'a> = (Standing, Option<Action<'a>>);
@@ -64,8 +76,10 @@ pub(crate) type Decision<'a> = (Standing, Option<Action<'a>>);
 #[derive(Default)]
 pub(crate) struct Memory {
     standing: Standing,
-    /// The cluster that this empty node has found.
+    /// The cluster that this empty node has found, or 0 if it has found only clusters that it cannot join.
     pub(crate) cluster: Option<u128>,
+    /// The clusters that have a claim on this empty node, each with the addresses at which it has responded.
+    claims: BTreeMap<u128, BTreeSet<String>>,
     /// That cluster has listed this node, so its absence is a removal, and not an addition that the next leader has discarded.
     was_member: bool,
     /// The incarnation that a leader lists for this node, and that leader's term and last index when it first did.
@@ -73,8 +87,23 @@ pub(crate) struct Memory {
     /// For how long that incarnation had been silent, and when.
     silence: (Duration, Duration),
     has_requested_check: bool,
+    has_checked_seeds: bool,
     /// The clusters that were reported, each with whether it has called.
     reported: Vec<(u128, bool)>,
+}
+
+/// Whether a running node's next decision depends on the other nodes. A member that `is_led` surveys only after its start and after
+/// a foreign call.
+pub(crate) fn must_survey(me: &Me<'_>, callers: &[Hello], is_led: bool, memory: &mut Memory, now: Duration) -> bool {
+    let config = me.config;
+    match (me.status.cluster, Intent::of(me)) {
+        (0, Intent::FoundWithPeers) => config.repair.automatic || !callers.is_empty() || !memory.claims.is_empty(),
+        (0, _) => true,
+        _ if !is_led || me.marker.is_some() || memory.standing.is_out() => true,
+        _ if callers.iter().any(|caller| me.may_yield_to(caller.cluster)) => true,
+        _ if now < Duration::from_millis(config.raft.election_timeout_max_ms) => false,
+        _ => config.has_seeds() && !std::mem::replace(&mut memory.has_checked_seeds, true),
+    }
 }
 
 pub(crate) fn decide<'a>(me: &Me<'_>, seen: &'a Survey, memory: &mut Memory, now: Duration) -> Decision<'a> {
@@ -82,10 +111,10 @@ pub(crate) fn decide<'a>(me: &Me<'_>, seen: &'a Survey, memory: &mut Memory, now
         .leader_of(me.status.cluster)
         .map_or(matches!(memory.standing, Standing::Removed(_)), |leader| me.namesake_in(leader.status()).is_none());
     let decision = match me.phase {
-        Phase::Starting { is_durable, has_listened } => empty::start(me, seen, memory, is_durable, has_listened),
-        Phase::Running { .. } if me.status.cluster == 0 => empty::join(me, seen, memory, now),
+        Phase::Starting { is_durable } => start::decide(me, seen, is_durable),
+        Phase::Running { .. } if me.status.cluster == 0 => join::decide(me, seen, memory, now),
         Phase::Running { .. } if me.marker.is_some() && !is_unlisted => {
-            empty::rejoin(me, seen, me.status.cluster, memory, now)
+            join::rejoin(me, seen, me.status.cluster, memory, now)
         }
         Phase::Running { is_formed, .. } => member::stay(me, seen, is_formed, memory, now),
     };
@@ -94,23 +123,24 @@ pub(crate) fn decide<'a>(me: &Me<'_>, seen: &'a Survey, memory: &mut Memory, now
 }
 
 impl Me<'_> {
-    /// Returns the member of any cluster that has this node's data directory, or else its address.
-    fn entry_in<'a>(&self, theirs: &'a NodeStatus) -> Option<&'a MemberStatus> {
-        let is_here = |member: &&MemberStatus| match self.layout {
-            Layout::Seeds(_) => self.config.advertises(&member.address),
-            _ => member.node == self.config.node.id && is_own_address(self.config, &member.address),
-        };
-        theirs.members.iter().find(|member| self.owns(member)).or_else(|| theirs.members.iter().find(is_here))
+    fn entry_in<'a>(&self, theirs: &'a NodeStatus) -> Entry<'a> {
+        Entry::of(self.config, self.status.incarnation, theirs)
     }
 
-    /// Returns the member with this node's ID, which is meaningful only within the node's own cluster.
-    fn namesake_in<'a>(&self, theirs: &'a NodeStatus) -> Option<&'a MemberStatus> {
-        theirs.members.iter().find(|member| member.node == self.config.presumed_id())
+    fn claimed_by<'a>(&self, seen: &'a Survey, cluster: u128) -> Option<&'a MemberStatus> {
+        seen.claim(self.config, self.status.incarnation, cluster)
     }
 
-    /// Some released versions report the incarnation 0 for every member.
+    fn namesake_in<'a>(&self, own_cluster: &'a NodeStatus) -> Option<&'a MemberStatus> {
+        entry::with_id(own_cluster, self.config.presumed_id())
+    }
+
     fn owns(&self, member: &MemberStatus) -> bool {
-        member.incarnation != 0 && member.incarnation == self.status.incarnation
+        entry::has_directory(member, self.status.incarnation)
+    }
+
+    fn derives_id(&self) -> bool {
+        self.config.given_id().is_none()
     }
 
     fn silence_needed(&self) -> Duration {

@@ -3,6 +3,8 @@
 //! `survey` asks the other nodes, and `decide` draws the conclusion without any I/O. The builder and one background task act on it.
 
 pub(crate) mod decide;
+mod entry;
+pub(crate) mod reason;
 pub(crate) mod survey;
 
 use std::sync::Mutex;
@@ -13,27 +15,43 @@ use d_engine_api::FailureKind;
 use crate::NodeConfig;
 use crate::util::sync::lock;
 use crate::view::View;
+use reason::Reason;
 
-/// A node's relation to its cluster. Each text gives the cause, and what the operator can do.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+/// A node's relation to its cluster.
+#[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Standing {
-    /// Consensus founds a cluster once all initial members have confirmed that they are empty.
-    #[default]
-    Founding,
-    Waiting(String),
+    /// Consensus founds a cluster once all initial members have confirmed that they are empty. The reason names missing seeds.
+    Founding(Option<Reason>),
+    Waiting(Reason),
     Joining,
     /// The cluster lists an earlier data directory, which only an operator may replace.
-    NotAdmitted(String),
+    NotAdmitted(Reason),
     /// The node waits until it can replace its earlier data directory.
-    Rejoining(String),
+    Rejoining(Reason),
     Member,
-    Removed(String),
-    Superseded(String),
+    Removed(Reason),
+    Superseded(Reason),
     /// The cluster lists this node under another ID, which its next start adopts.
-    WrongId(String),
+    WrongId(Reason),
     /// The ID that this node has derived belongs to another member.
-    IdTaken(String),
-    SecondCluster(String),
+    IdTaken(Reason),
+    SecondCluster(Reason),
+}
+
+impl Default for Standing {
+    fn default() -> Self {
+        Self::Founding(None)
+    }
+}
+
+impl Standing {
+    pub(crate) fn may_found(&self) -> bool {
+        matches!(self, Self::Founding(_))
+    }
+
+    fn is_out(&self) -> bool {
+        matches!(self, Self::Removed(_) | Self::Superseded(_))
+    }
 }
 
 /// How the configuration leads to the cluster.
@@ -54,6 +72,10 @@ impl Layout {
             Some(address) => Self::Join(address.clone()),
             None => Self::Peers(peers.map(|(_, address)| address.clone()).collect()),
         }
+    }
+
+    fn is_alone(&self) -> bool {
+        self.addresses().is_empty()
     }
 
     pub(crate) fn addresses(&self) -> &[String] {
@@ -78,14 +100,14 @@ impl Published {
 
     pub(crate) fn replace(&self, standing: Standing) -> Standing {
         let mut current = lock(&self.standing);
-        self.is_out.store(matches!(standing, Standing::Removed(_) | Standing::Superseded(_)), Ordering::SeqCst);
+        self.is_out.store(standing.is_out(), Ordering::SeqCst);
         std::mem::replace(&mut current, standing)
     }
 
     /// Why the cluster goes on without this node, if it does. Every request calls this, so it is usually one load.
     pub(crate) fn exclusion(&self) -> Option<String> {
         match self.is_out.load(Ordering::Relaxed).then(|| self.get())? {
-            Standing::Removed(why) | Standing::Superseded(why) => Some(why),
+            Standing::Removed(why) | Standing::Superseded(why) => Some(why.to_string()),
             _ => None,
         }
     }
@@ -93,11 +115,11 @@ impl Published {
     /// Why this node does not serve although consensus has not failed.
     pub(crate) fn trouble(&self, view: &View) -> Option<(FailureKind, String)> {
         let wait = match self.get() {
-            Standing::Removed(why) => return Some((FailureKind::Removed, why)),
-            Standing::Superseded(why) => return Some((FailureKind::Superseded, why)),
-            Standing::Waiting(why) => (FailureKind::Other, why),
-            Standing::NotAdmitted(why) => (FailureKind::NotAdmitted, why),
-            Standing::Rejoining(why) => (FailureKind::Rejoining, why),
+            Standing::Removed(why) => return Some((FailureKind::Removed, why.to_string())),
+            Standing::Superseded(why) => return Some((FailureKind::Superseded, why.to_string())),
+            Standing::Founding(Some(why)) | Standing::Waiting(why) => (FailureKind::Other, why.to_string()),
+            Standing::NotAdmitted(why) => (FailureKind::NotAdmitted, why.to_string()),
+            Standing::Rejoining(why) => (FailureKind::Rejoining, why.to_string()),
             _ => return None,
         };
         // A silent node prolongs a survey, which must not keep a new member from becoming ready.

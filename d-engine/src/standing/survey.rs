@@ -1,12 +1,12 @@
 //! Finds and calls the other nodes on behalf of a replica that cannot rely on its own membership.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-#[cfg(feature = "server")]
 use std::time::Duration;
 
 use d_engine_api::{
-    CheckVerdict, Hello, MemberStatus, NodeReport, NodeService, NodeStatus, Operated, Operation, Result, SnapshotSource,
+    CheckVerdict, ClientError, Hello, MemberStatus, NodeReport, NodeService, NodeStatus, Operated, Operation, Result,
+    SnapshotSource,
 };
 #[cfg(feature = "server")]
 use d_engine_net::Connection;
@@ -15,11 +15,21 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::Layout;
+use super::entry::{Entry, knows_id};
+use super::reason::{Asked, ClusterAt, Reason};
 #[cfg(feature = "server")]
 use crate::transport::connector::Connector;
 use crate::transport::in_process::LocalRouter;
 use crate::transport::{Alone, Transport};
 use crate::{NodeConfig, StartupError};
+
+/// Members keep dialling a member that is down. This is longer than the longest pause between two of their attempts.
+pub(crate) const LISTEN_FOR: Duration = Duration::from_millis(2500);
+
+/// Whether an existing cluster can know this node's address. Nobody can know a port that the system has yet to choose.
+pub(crate) fn can_be_called(config: &NodeConfig) -> bool {
+    config.has_network() || config.node.listen.as_ref().is_some_and(|address| !address.ends_with(":0"))
+}
 
 /// The nodes that a replica can ask for help.
 pub(crate) struct Others {
@@ -36,14 +46,15 @@ pub(crate) struct Others {
 pub(crate) struct Survey {
     /// A node appears once for each address that leads to it.
     pub(crate) responses: Vec<Other>,
-    /// Why the other addresses have not responded.
-    pub(crate) failures: Vec<String>,
+    /// The last error of each address that has failed.
+    pub(crate) failures: BTreeMap<String, ClientError>,
     pub(crate) addresses: Vec<String>,
     /// The recent callers that name another cluster, or ask for another ID.
     pub(crate) callers: Vec<Hello>,
     /// The leader's status, once a quorum has confirmed it.
     pub(crate) confirmed: Option<NodeStatus>,
-    pub(crate) is_in_process: bool,
+    /// Every running cluster that lists this node has had the time to be among the callers.
+    pub(crate) has_listened: bool,
 }
 
 /// A node that has responded.
@@ -101,7 +112,7 @@ impl Others {
         seen.responses.retain(|Other { report: NodeReport { status, .. }, .. }| {
             let is_expected = self.config.cluster_id().map_or(status.cluster != 0, |id| id == status.cluster);
             is_expected
-                && Some(status.node) != known_id(&self.config)
+                && !(knows_id(&self.config) && status.node == self.config.presumed_id())
                 && processes.insert((status.node, status.incarnation, status.pid))
         });
         seen
@@ -110,7 +121,7 @@ impl Others {
     /// Asks every known node and caller for its report, and then the members that those reports add.
     pub(crate) async fn survey(&mut self, callers: Vec<Hello>, asks_itself: bool) -> Survey {
         self.add(callers.iter().map(|caller| caller.address.clone()));
-        let mut seen = Survey { callers, is_in_process: self.router.is_some(), ..Survey::default() };
+        let mut seen = Survey { callers, ..Survey::default() };
         for node in self.router.iter().flat_map(|router| router.reach_all(self.config.presumed_id())) {
             let report = node.report();
             seen.responses.push(Other {
@@ -124,14 +135,16 @@ impl Others {
             let members = members.filter(|member| asks_itself || !self.config.advertises(&member.address));
             self.add(members.map(|member| member.address.clone()).collect::<Vec<_>>());
             let asked = std::mem::replace(&mut seen.addresses, self.addresses());
-            if asked == seen.addresses || seen.is_in_process {
+            if asked == seen.addresses || self.router.is_some() {
                 return seen;
             }
-            let new = self.addresses.iter().filter(|address| !asked.contains(address));
-            for response in join_all(new.map(|address| self.ask(address))).await.into_iter().flatten() {
-                match response {
-                    Ok(other) => seen.responses.push(other),
-                    Err(error) => seen.failures.push(error.to_string()),
+            let new = Vec::from_iter(self.addresses.iter().filter(|address| !asked.contains(address)).cloned());
+            for (address, responses) in new.iter().zip(join_all(new.iter().map(|address| self.ask(address))).await) {
+                for response in responses {
+                    match response {
+                        Ok(other) => seen.responses.push(other),
+                        Err(error) => _ = seen.failures.insert(address.clone(), error),
+                    }
                 }
             }
         }
@@ -174,31 +187,45 @@ impl Survey {
 
     /// The cluster to turn to if the node may not know its own: preferably one that has a leader, and lists this node. 0 if there is none.
     pub(crate) fn likely_cluster(&self, config: &NodeConfig) -> u128 {
-        let is_own = |member: &MemberStatus| is_this_node(config, member) && is_own_address(config, &member.address);
-        let rank = |status: &&NodeStatus| (status.is_leader(), status.members.iter().any(is_own), status.term);
+        let rank = |it: &&NodeStatus| (it.is_leader(), Entry::of(config, 0, it).member().is_some(), it.term);
         self.responses.iter().map(Other::status).max_by_key(rank).map_or(0, |status| status.cluster)
     }
 
-    /// Describes each seed that belongs to another cluster than `own`. That never stops a member, because lists go stale.
-    pub(crate) fn foreign_seeds(&self, config: &NodeConfig, own: u128) -> impl Iterator<Item = (u128, String)> {
-        let seeds = self.responses.iter().filter(|other| config.other_seeds().contains(&other.address));
-        seeds.filter_map(move |seed| {
-            let (address, theirs) = (&seed.address, seed.status().cluster);
-            let why = format!(
-                "the seed {address} belongs to another cluster ({theirs:032x}) than this node ({own:032x}). Clusters never \
-                 merge: correct cluster.seeds, or restart the nodes that should join with empty data directories"
-            );
-            (own != 0 && theirs != 0 && theirs != own).then_some((theirs, why))
-        })
+    /// Returns the member by which `cluster` has a claim on this node, which then founds and joins no other cluster.
+    pub(super) fn claim(&self, config: &NodeConfig, incarnation: u128, cluster: u128) -> Option<&MemberStatus> {
+        let member = match Entry::of(config, incarnation, self.best_of(cluster)?.status()) {
+            // A node with seeds is listed exactly as it advertises itself.
+            Entry::Likely(_) if config.has_seeds() => return None,
+            entry => entry.member()?,
+        };
+        // If the member responds, its address only looks like this node's own.
+        self.of(cluster).all(|other| other.address != member.address).then_some(member)
     }
 
-    pub(crate) fn no_leader(&self) -> String {
-        format!(
-            "the other members ({}) have no leader, which requires a majority of the voters without this node. Start the \
-             members that are down. If a majority has lost its data, run `d-engine recover` on the member with the most \
-             recent data",
-            self.addresses.join(", ")
-        )
+    /// Describes each seed that belongs to another cluster than `ours`. That never stops a member, because lists go stale.
+    pub(crate) fn foreign_seeds(&self, config: &NodeConfig, ours: u128) -> impl Iterator<Item = (u128, Reason)> {
+        let seeds = self.responses.iter().filter(|other| config.other_seeds().contains(&other.address));
+        let foreign = seeds.map(Other::cluster_at).filter(move |seed| ours != 0 && ![0, ours].contains(&seed.cluster));
+        foreign.map(move |seed| (seed.cluster, Reason::ForeignSeed { seed, ours }))
+    }
+
+    /// Describes the claim of `cluster` on a node that serves the cluster `ours`, if it has one.
+    pub(crate) fn foreign_claim(&self, config: &NodeConfig, ours: u128, cluster: u128) -> Option<Reason> {
+        let member = self.claim(config, 0, cluster).filter(|_| ![0, cluster].contains(&ours))?;
+        Some(Reason::AlsoListed { by: self.best_of(cluster)?.cluster_at(), listed: member.node, ours })
+    }
+
+    pub(super) fn has_response_from(&self, address: &str) -> bool {
+        self.responses.iter().any(|other| other.address == address)
+    }
+
+    pub(super) fn asked(&self) -> Asked {
+        Asked(self.addresses.iter().map(|address| (address.clone(), self.failures.get(address).cloned())).collect())
+    }
+
+    /// Adds the addresses that were asked, and their errors, to `cause`.
+    pub(super) fn after_asking(&self, cause: Reason) -> Reason {
+        if self.addresses.is_empty() { cause } else { Reason::AfterAsking { cause: cause.into(), asked: self.asked() } }
     }
 
     /// Requests a consistency check before this node copies a member's state, unless there is nothing to compare or a check
@@ -208,8 +235,8 @@ impl Survey {
         let leader = self.leader_of(cluster)?;
         let now_ms = d_engine_core::command::unix_time_ms();
         // A difference may have been that of this node's former state.
-        let own = leader.status().members.iter().find(|member| is_this_node(config, member));
-        let id = own.map_or(config.node.id, |own| own.node);
+        let own = Entry::of(config, 0, leader.status()).member();
+        let id = own.map_or(config.presumed_id(), |own| own.node);
         let check = leader.report.check.as_ref().filter(|check| !check.differing.contains(&id));
         let is_recent = check.is_some_and(|check| check.at_ms.abs_diff(now_ms) < RECENT_MS);
         let working = self.of(cluster).map(Other::status).filter(|status| !status.has_failed());
@@ -221,71 +248,49 @@ impl Survey {
     }
 
     /// Explains why no state may be copied if the latest check could not tell which one is correct.
-    pub(crate) fn check_agreement(&self, cluster: u128) -> Result<(), String> {
+    pub(crate) fn check_agreement(&self, cluster: u128) -> Result<(), Reason> {
         let checks = self.of(cluster).filter_map(|other| other.report.check.as_ref());
         match checks.max_by_key(|check| check.index) {
-            Some(check) if check.verdict == CheckVerdict::NoMajority => Err(format!(
-                "no member is known to have the correct state: {check}. Start the members that are down, and run \
-                 `d-engine verify`. If it fails, save the state of the member that you trust with `d-engine snapshot \
-                 save --local`, which needs no quorum, and restore it as a new cluster"
-            )),
+            Some(check) if check.verdict == CheckVerdict::NoMajority => {
+                Err(Reason::NoAgreement { check: check.to_string() })
+            }
             _ => Ok(()),
         }
     }
 
-    /// Returns the leader and its entry for this node's id, or explains why this node cannot rejoin now.
+    /// Returns the leader and its entry for this node, or explains why this node cannot rejoin now.
     pub(crate) fn leader_and_entry(
         &self,
         config: &NodeConfig,
         cluster: u128,
-    ) -> Result<(&Other, &MemberStatus), String> {
-        let leader = self.leader_of(cluster).ok_or_else(|| self.no_leader())?;
-        let (id, node) = (config.presumed_id(), leader.status().node);
-        match leader.status().members.iter().find(|member| is_this_node(config, member)) {
-            None if known_id(config).is_none() => Err(format!(
-                "cluster {cluster:032x}, which node {node} leads, has no member at {}; check node.advertise and cluster.seeds",
-                config.advertised()
-            )),
-            None => Err(format!(
-                "node {id} is not a member of cluster {cluster:032x}, which node {node} leads; check node.id and \
-                 the configured addresses, or add this node with `d-engine member add {id} {}`",
-                config.advertised()
-            )),
-            Some(member) if !is_own_address(config, &member.address) => Err(format!(
-                "the cluster has node {id} at {}, but this node is at {own}; check node.id and node.advertise. If the \
-                 member has moved, start it with an empty data directory and run `d-engine member replace {id} {id} \
-                 {own}`",
-                member.address,
-                own = config.advertised()
-            )),
-            Some(member) => Ok((leader, member)),
+    ) -> Result<(&Other, &MemberStatus), Reason> {
+        let leader = self.leader_of(cluster).ok_or_else(|| self.after_asking(Reason::NoLeader))?;
+        let id = config.presumed_id();
+        let own = config.advertised();
+        match (Entry::of(config, 0, leader.status()), knows_id(config)) {
+            (Entry::Own(member) | Entry::Former(member) | Entry::Likely(member), _)
+            | (Entry::OtherId(member), false) => Ok((leader, member)),
+            (Entry::OtherId(member), true) => Err(leader.lists_as(member)),
+            (Entry::Namesake(member), true) => Err(Reason::IdTaken { id, own, other: member.address.clone() }),
+            (Entry::Absent, true) => Err(Reason::Unlisted { by: leader.cluster_at(), id, own }),
+            (Entry::Namesake(_) | Entry::Absent, false) => {
+                Err(Reason::AddressUnlisted { by: leader.cluster_at(), own })
+            }
         }
     }
-}
-
-/// A node with seeds may not know its ID before its stores are open, as during a repair.
-fn known_id(config: &NodeConfig) -> Option<u64> {
-    config.given_id().or(config.id_reason().map(|_| config.node.id))
-}
-
-fn is_this_node(config: &NodeConfig, member: &MemberStatus) -> bool {
-    known_id(config).map_or_else(|| config.advertises(&member.address), |id| id == member.node)
-}
-
-/// Whether the membership may mean this node by `address`. Host names are not resolved.
-pub(crate) fn is_own_address(config: &NodeConfig, address: &str) -> bool {
-    let is_listed = config.cluster.peers.iter().any(|(node, listed)| *node == config.node.id && listed == address);
-    let listen = config.node.listen.as_ref().and_then(|listen| listen.parse::<std::net::SocketAddr>().ok());
-    let may_lead_here = listen.filter(|_| config.node.advertise.is_none()).is_some_and(|listen| {
-        let is_name = address.parse::<std::net::SocketAddr>().is_err();
-        address.ends_with(&format!(":{}", listen.port())) && (is_name || listen.ip().is_unspecified())
-    });
-    config.advertises(address) || is_listed || may_lead_here
 }
 
 impl Other {
     pub(crate) fn status(&self) -> &NodeStatus {
         &self.report.status
+    }
+
+    pub(super) fn cluster_at(&self) -> ClusterAt {
+        ClusterAt { cluster: self.status().cluster, address: self.address.clone() }
+    }
+
+    pub(super) fn lists_as(&self, member: &MemberStatus) -> Reason {
+        Reason::ListedAs { by: self.cluster_at(), listed: member.node, own: member.address.clone() }
     }
 
     /// Asks the node for its current term.
@@ -322,27 +327,6 @@ impl Other {
             Link::Local(node) => node.fetch_snapshot(true).await,
             #[cfg(feature = "server")]
             Link::Remote { connection, .. } => Ok(Box::new(connection.download(true).await?)),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_recognises_only_addresses_that_can_lead_to_it() {
-        let at = |listen: &str| NodeConfig::new(1, "n1").listen(listen);
-        for (config, address, is_own) in [
-            (at("10.0.0.1:1"), "10.0.0.1:1", true),
-            (at("10.0.0.1:1"), "10.0.0.2:1", false),
-            (at("10.0.0.1:1"), "10.0.0.1:11", false),
-            (at("10.0.0.1:1"), "n1:1", true),
-            (at("0.0.0.0:1"), "10.0.0.2:1", true),
-            (at("0.0.0.0:1").advertise("n1:1"), "n2:1", false),
-            (at("10.0.0.1:1").peers([(1, "proxy:2"), (2, "n2:1")]), "proxy:2", true),
-        ] {
-            assert_eq!(is_own_address(&config, address), is_own, "{address} for {:?}", config.node);
         }
     }
 }

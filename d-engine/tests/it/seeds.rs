@@ -284,3 +284,60 @@ async fn a_configuration_that_cannot_bootstrap_is_explained() {
     let nameless = builder(config(&places, 3, &[1]).listen("127.0.0.1:0")).start().await;
     assert!(nameless.unwrap_err().to_string().contains("set node.advertise"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_seed_that_is_down_is_named_by_its_address() {
+    let places = OverTcp::new(2);
+    let node = start(config(&places, 1, &[1, 2]).new_cluster()).await;
+    reports(&node, &format!("until these seeds respond: {} (", places.address(2))).await;
+    ready(builder(config(&places, 2, &[1, 2]).new_cluster())).await;
+}
+
+/// Returns nodes 1 and 2 of a cluster whose node 3 has lost its data.
+async fn without_third(places: &OverTcp) -> Vec<Node> {
+    let mut nodes = numbered(places).await;
+    shut_down(nodes.pop()).await;
+    fs::remove_dir_all(places.directory(3)).unwrap();
+    eventually(|| nodes[0].put("k", "v")).await;
+    nodes
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_is_reinstalled_without_its_settings_learns_how_to_return() {
+    let places = OverTcp::new(3);
+    let _nodes = without_third(&places).await;
+    let bare = config(&places, 3, &[]).automatic_repair(true);
+    let reinstalled = start(bare.clone()).await;
+    reports(&reinstalled, "with an empty data directory, and with `--set node.id=3`").await;
+    shut_down([reinstalled]).await;
+    fs::remove_dir_all(places.directory(3)).unwrap();
+    votes_with_the_data(&start(bare.id(3)).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_emptied_member_joins_no_neighbour_while_its_cluster_lists_it() {
+    let places = OverTcp::new(4);
+    let nodes = without_third(&places).await;
+    let neighbour = ready(builder(config(&places, 4, &[]).new_cluster())).await;
+    let mut misled = config(&places, 3, &[4]).id(3).automatic_repair(true);
+    let emptied = start(misled.clone()).await;
+    let cluster = format!("{:032x}", nodes[0].status().cluster);
+    reports(&emptied, &format!("`--set cluster.id={cluster}`")).await;
+    shut_down([emptied]).await;
+    misled.cluster.id = Some(cluster);
+    votes_with_the_data(&start(misled).await).await;
+    assert_eq!(neighbour.status().members.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn peers_found_no_cluster_until_the_one_that_lists_one_of_them_has_removed_it() {
+    let places = OverTcp::new(4);
+    let nodes = without_third(&places).await;
+    let peers = [3, 4].map(|id| (id, places.address(id)));
+    let claimed = start(config(&places, 3, &[]).id(3).peers(peers)).await;
+    reports(&claimed, "cannot join a cluster").await;
+    let other = start(config(&places, 4, &[]).id(4).peers(peers)).await;
+    assert!(other.wait_ready(std::time::Duration::from_secs(1)).await.is_err());
+    eventually(|| async { nodes[0].remove(3).await.map_err(|_| d_engine::ClientError::Busy) }).await;
+    until_it_votes(&other).await;
+}

@@ -1,5 +1,6 @@
 //! Diagnostics about a node's host and its connections to the other members.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -24,7 +25,7 @@ impl NodeCore {
         if !only_clocks {
             let this = Arc::clone(self);
             let looking = spawn_blocking(move || host::look(&this.config.node.data_dir, &lock(&this.space)));
-            let (host, peers, foreign_seeds) = tokio::join!(looking, self.reach_peers(), self.foreign_seeds());
+            let (host, peers, foreign_seeds) = tokio::join!(looking, self.reach_peers(), self.other_clusters());
             found.foreign_seeds = foreign_seeds;
             found.host = host.map_err(|_| ClientError::ShuttingDown)?;
             found.peers = peers;
@@ -44,12 +45,20 @@ impl NodeCore {
         Ok(found)
     }
 
-    async fn foreign_seeds(&self) -> Vec<String> {
-        let (others, mut seen) = (Others::of_running(&self.config, None, &*self.transport), Survey::default());
-        let seeds = if self.transport.is_in_process() { Vec::new() } else { self.config.other_seeds() };
-        let asked = join_all(seeds.iter().map(|seed| timeout(REACH_TIMEOUT, others.ask(seed)))).await;
-        seen.responses.extend(asked.into_iter().flatten().flatten().flatten());
-        seen.foreign_seeds(&self.config, self.view.status().identity.cluster).map(|(_, why)| why).collect()
+    /// Describes the seeds that belong to another cluster, and the other clusters that list this node.
+    async fn other_clusters(&self) -> Vec<String> {
+        let others = Others::of_running(&self.config, None, &*self.transport);
+        let callers = self.transport.foreign_callers();
+        let mut addresses = BTreeSet::from_iter(callers.iter().map(|caller| caller.address.clone()));
+        if !self.transport.is_in_process() {
+            addresses.extend(self.config.other_seeds());
+        }
+        let asked = join_all(addresses.iter().map(|address| timeout(REACH_TIMEOUT, others.ask(address)))).await;
+        let seen = Survey { responses: asked.into_iter().flatten().flatten().flatten().collect(), ..Survey::default() };
+        let ours = self.view.status().identity.cluster;
+        let calling = BTreeSet::from_iter(callers.iter().map(|caller| caller.cluster));
+        let claims = calling.into_iter().filter_map(|cluster| seen.foreign_claim(&self.config, ours, cluster));
+        seen.foreign_seeds(&self.config, ours).map(|(_, why)| why).chain(claims).map(|why| why.to_string()).collect()
     }
 
     /// Asks all other members at once.

@@ -8,7 +8,9 @@ use super::{Action, Decision, Me, Memory};
 use crate::data_dir::cluster_id::{is_founded_after, restored_incarnation};
 use crate::data_dir::identity_file::Expected;
 use crate::standing::Standing;
-use crate::standing::survey::{Other, Survey, is_own_address};
+use crate::standing::entry::Entry;
+use crate::standing::reason::Reason;
+use crate::standing::survey::{Other, Survey};
 
 pub(super) fn stay<'a>(
     me: &Me<'_>,
@@ -17,7 +19,8 @@ pub(super) fn stay<'a>(
     memory: &mut Memory,
     now: Duration,
 ) -> Decision<'a> {
-    let (own, id) = (&me.status, me.status.node);
+    let own = &me.status;
+    let id = own.node;
     let mut warnings = Vec::from_iter(seen.foreign_seeds(me.config, own.cluster).map(|(of, why)| ((of, false), why)));
     // A call alone proves nothing, because a forgotten machine or a mistyped address causes the same. The node stops only on the word
     // of the older cluster's leader, since only a quorum can elect one.
@@ -27,25 +30,15 @@ pub(super) fn stay<'a>(
         let is_proven = |member: &MemberStatus| has_run(seen, theirs.cluster, member);
         if theirs.is_leader() && shares_members(me, theirs, me.config.raft.election_timeout_max_ms, is_proven) {
             return (second_cluster(me, older), None);
-        } else if shares_members(me, theirs, 0, is_proven) {
-            let why = format!(
-                "node {} at {} lists node {id} as a member of the older cluster {:032x}. If that cluster elects a leader, \
-                 node {id} stops serving; to prevent that, set cluster.id to {:032x}",
-                theirs.node, older.address, theirs.cluster, own.cluster
-            );
-            warnings.push(((theirs.cluster, true), why));
-        } else if shares_members(me, theirs, 0, |_| true) {
-            let why = format!(
-                "node {} at {} lists this node's address in the restored cluster {cluster:032x}, but has no record that the \
-                 restored members ran here, so node {id} keeps serving. If it has lost its data, restart it with `--set \
-                 cluster.id={cluster:032x}` and with its original volume, or with an empty data directory. Otherwise, \
-                 correct the address in that cluster",
-                theirs.node,
-                older.address,
-                cluster = theirs.cluster
-            );
-            warnings.push(((theirs.cluster, true), why));
         }
+        let warning = if shares_members(me, theirs, 0, is_proven) {
+            Some(Reason::MayYield { by: older.cluster_at(), id, ours: own.cluster })
+        } else if shares_members(me, theirs, 0, |_| true) {
+            Some(Reason::ListedByRestore { by: older.cluster_at(), id })
+        } else {
+            seen.foreign_claim(me.config, own.cluster, theirs.cluster)
+        };
+        warnings.extend(warning.map(|why| ((theirs.cluster, true), why)));
     }
     let may_be_removed = is_formed && own.leader.is_none();
     let unchanged = match &memory.standing {
@@ -68,14 +61,7 @@ pub(super) fn stay<'a>(
         }
         // A deposed leader may not know of this node's addition.
         None if may_be_removed && theirs.term < own.term && confirmed.is_none() => {}
-        None if may_be_removed => {
-            let why = format!(
-                "node {id} was removed from its cluster (reported by the leader, node {}); stop this node, or add it back to \
-                 the cluster",
-                theirs.node
-            );
-            return (Standing::Removed(why), None);
-        }
+        None if may_be_removed => return (Standing::Removed(Reason::Removed { id, leader: theirs.node }), None),
         _ => {
             memory.listing = None;
             return (Standing::Member, None);
@@ -86,7 +72,7 @@ pub(super) fn stay<'a>(
 
 impl Me<'_> {
     /// Whether emptied members of `cluster` may have founded this node's cluster by accident.
-    pub(crate) fn may_yield_to(&self, cluster: u128) -> bool {
+    pub(super) fn may_yield_to(&self, cluster: u128) -> bool {
         is_founded_after(self.status.cluster, cluster) && !self.expected.is_some_and(Expected::is_declared)
     }
 }
@@ -99,25 +85,19 @@ fn superseded<'a>(
     successor: &MemberStatus,
     silent_for: Duration,
 ) -> Decision<'a> {
-    let (id, old, new) = (me.status.node, me.status.incarnation, successor.incarnation);
-    let cause =
-        format!("node {id} is superseded: the cluster has replaced its data directory {old:032x} with {new:032x}");
+    let id = me.status.node;
+    let old = me.status.incarnation;
+    let cause = Reason::Superseded { id, old, new: successor.incarnation };
     // If the successor's address leads to this node, the successor cannot be running there.
     let is_here = |it: &Other| it.address == successor.address && it.status().incarnation == old;
-    let is_here =
-        is_own_address(me.config, &successor.address) && (seen.is_in_process || seen.responses.iter().any(is_here));
+    let is_here = matches!(me.entry_in(leader.status()), Entry::Former(_) | Entry::Likely(_))
+        && (me.is_in_process || seen.responses.iter().any(is_here));
     if me.config.repair.automatic && is_here {
-        let why = format!(
-            "{cause}. It will set its files aside and rejoin once its successor has been silent for long enough"
-        );
+        let why = Reason::WillSetAside { cause: cause.clone().into() };
         return (Standing::Superseded(why), (silent_for >= me.silence_needed()).then_some(Action::SetAside(cause)));
     }
-    let why = format!(
-        "{cause}. If node {id} is running elsewhere, stop this process. Otherwise, run `d-engine member replace {id} {id} {} \
-         --endpoints {}`",
-        me.config.advertised(),
-        leader.address
-    );
+    let why =
+        Reason::MustReplace { cause: cause.into(), id, own: me.config.advertised(), leader: leader.address.clone() };
     (Standing::Superseded(why), None)
 }
 
@@ -130,10 +110,12 @@ fn shares_members(
     counts: impl Fn(&MemberStatus) -> bool,
 ) -> bool {
     let own = &me.status;
+    // `cluster.new` together with another ID is the decision to reuse an address.
+    let ignores_ids = me.derives_id() || !me.config.cluster.new;
     let is_shared = |ours: &&MemberStatus| {
         theirs.members.iter().any(|it| {
-            it.address == ours.address
-                && (it.node == ours.node || me.config.given_id().is_none())
+            it.address.eq_ignore_ascii_case(&ours.address)
+                && (it.node == ours.node || ignores_ids)
                 && !it.is_learner()
                 && (ours.node != own.node || it.silent_for_ms.is_none_or(|ms| ms >= silent_ms_min))
                 && counts(it)
@@ -154,15 +136,13 @@ fn has_run(seen: &Survey, cluster: u128, member: &MemberStatus) -> bool {
 }
 
 fn second_cluster(me: &Me<'_>, leader: &Other) -> Standing {
-    let (ours, older, dir) = (me.status.cluster, leader.status().cluster, me.config.node.data_dir.display());
-    let (entry, leader) = (me.entry_in(leader.status()), &leader.address);
-    let (id, address) = entry.map_or((me.status.node, me.config.advertised()), |it| (it.node, it.address.clone()));
-    let replace = format!(", then run `d-engine member replace {id} {id} {address} --endpoints {leader}`");
-    let replace = if me.config.repair.automatic { "" } else { &replace };
-    Standing::SecondCluster(format!(
-        "cluster {ours:032x} was bootstrapped from an empty data directory, but node {id} is a member of the older cluster \
-         {older:032x}, whose leader is at {leader}. To return to that cluster, restart the node with `--set \
-         cluster.id={older:032x}` and with its original volume, or with an empty data directory{replace}. The writes \
-         since the bootstrap are only in {dir}; to keep this cluster instead, restart with `--set cluster.id={ours:032x}`"
-    ))
+    let member = me.entry_in(leader.status()).member();
+    let address = member.map_or_else(|| me.config.advertised(), |member| member.address.clone());
+    Standing::SecondCluster(Reason::SecondCluster {
+        by: leader.cluster_at().into(),
+        listed: member.map_or(me.status.node, |member| member.node),
+        ours: me.status.cluster,
+        replace_at: (!me.config.repair.automatic).then_some(address),
+        dir: me.config.node.data_dir.clone(),
+    })
 }

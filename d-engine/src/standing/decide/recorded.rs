@@ -79,9 +79,11 @@ fn decide_all(layout: &str, repair: &str, binding: &str, phase: &str) -> String 
         _ => 0,
     };
     let has_listened = !matches!(phase, "starting" | "just-running");
-    let phase = if is_starting { Phase::Starting { is_durable: true, has_listened } } else { RUNNING };
+    let phase = if is_starting { Phase::Starting { is_durable: true } } else { RUNNING };
     let me = Me { expected: expected.as_ref(), marker: marker.as_ref(), phase, ..me(&config, &layout, stored) };
-    let letters = |group: Vec<Survey>| String::from_iter(group.into_iter().map(|seen| letter(&me, seen)));
+    let letters = |group: Vec<Survey>| {
+        String::from_iter(group.into_iter().map(|seen| letter(&me, Survey { has_listened, ..seen })))
+    };
     Vec::from_iter(surveys(config.presumed_id()).into_iter().map(letters)).join(" ")
 }
 
@@ -113,11 +115,12 @@ fn surveys(id: NodeId) -> Vec<Vec<Survey>> {
 /// The decision after a minute of the same survey.
 fn letter(me: &Me<'_>, mut seen: Survey) -> char {
     let mut memory = Memory::default();
-    if !must_survey(me) {
-        if let Phase::Starting { .. } = me.phase {
-            return 'C';
+    match me.phase {
+        Phase::Starting { .. } if starts_as_configured(me, false) => return 'C',
+        Phase::Running { .. } if !must_survey(me, &seen.callers, false, &mut memory, Duration::ZERO) => {
+            seen = Survey::default()
         }
-        seen = Survey::default();
+        _ => {}
     }
     let mut decide_at = |second| decide(me, &seen, &mut memory, Duration::from_secs(second));
     let warnings = [0, 1].map(|second| matches!(decide_at(second).1, Some(Action::Warn(_))));
@@ -131,7 +134,7 @@ fn letter(me: &Me<'_>, mut seen: Survey) -> char {
         (_, Some(Action::Operate(_, Operation::AddLearner { .. }))) => 'a',
         (_, Some(Action::Operate(_, Operation::Replace { .. }))) => 'R',
         (_, Some(Action::Operate(..))) => 'P',
-        (Standing::Founding, _) => 'f',
+        (Standing::Founding(_), _) => 'f',
         (Standing::Joining, _) => 'j',
         (Standing::Waiting(_), _) => 'w',
         (Standing::NotAdmitted(_), _) => 'n',
@@ -144,20 +147,4 @@ fn letter(me: &Me<'_>, mut seen: Survey) -> char {
         (Standing::Superseded(_), _) => 's',
         (Standing::SecondCluster(_), _) => '2',
     }
-}
-
-/// Repeats the conditions of the builder and of the task, for a node without a leader.
-fn must_survey(me: &Me<'_>) -> bool {
-    let config = me.config;
-    let must_check = matches!(me.layout, Layout::Peers(others) if config.repair.automatic || others.is_empty());
-    config.has_seeds()
-        || match me.phase {
-            Phase::Starting { .. } => must_check && me.expected.is_none() && me.marker.is_none(),
-            _ => {
-                me.status.cluster != 0
-                    || me.marker.is_some()
-                    || config.repair.automatic
-                    || config.cluster.join.is_some()
-            }
-        }
 }

@@ -42,14 +42,14 @@ pub(super) fn response(
 /// The node has also called.
 fn survey(other: Other) -> Survey {
     let caller = Hello { cluster: other.status().cluster, address: other.address.clone(), ..Hello::new(2, 22) };
-    Survey { responses: vec![other], callers: vec![caller], ..Survey::default() }
+    Survey { responses: vec![other], callers: vec![caller], has_listened: true, ..Survey::default() }
 }
 
 pub(super) fn me<'a>(config: &'a NodeConfig, layout: &'a Layout, cluster: u128) -> Me<'a> {
     let node = config.presumed_id();
     let members = Vec::from_iter((cluster != 0).then(|| member(node, "a:1", 11)));
     let status = NodeStatus { node, cluster, incarnation: 11, members, ..NodeStatus::default() };
-    Me { config, layout, expected: None, marker: None, status, phase: RUNNING }
+    Me { config, layout, expected: None, marker: None, status, phase: RUNNING, is_in_process: false }
 }
 
 fn pick<T: Clone>(code: &mut usize, choices: &[T]) -> T {
@@ -69,9 +69,15 @@ async fn every_combination_keeps_the_rules_and_every_wait_has_advice() {
         config.cluster.id = identity.map(|cluster| format!("{cluster:032x}"));
         let marker = pick(code, &[None, Some(0), Some(OURS), Some(9)])
             .map(|of| Marker { was_voter: true, ..Marker::emptied(of, Vec::new()) });
-        let starting = |has_listened| (Phase::Starting { is_durable: true, has_listened }, 0);
-        let (phase, stored) =
-            pick(code, &[starting(false), starting(true), (RUNNING, 0), (RUNNING, OURS), (RUNNING, founded(1, 1))]);
+        let starting = Phase::Starting { is_durable: true };
+        let phases = [
+            (starting, 0, false),
+            (starting, 0, true),
+            (RUNNING, 0, true),
+            (RUNNING, OURS, true),
+            (RUNNING, founded(1, 1), true),
+        ];
+        let (phase, stored, has_listened) = pick(code, &phases);
         let id = config.presumed_id();
         let entry = pick(
             code,
@@ -84,6 +90,7 @@ async fn every_combination_keeps_the_rules_and_every_wait_has_advice() {
         }
         let listed = entry.map(|(node, address, incarnation)| member(node, address, incarnation));
         let mut seen = at.map(|at| survey(response(at, OURS, leads, listed))).unwrap_or_default();
+        seen.has_listened = has_listened;
         seen.confirmed = seen.responses.first().map(|it| it.status().clone()).filter(|_| leads && is_confirmed);
         let (layout, expected) = (Layout::of(&config), Expected::of(&config, false).unwrap());
         let me = Me { expected: expected.as_ref(), marker: marker.as_ref(), phase, ..me(&config, &layout, stored) };
@@ -95,19 +102,22 @@ async fn every_combination_keeps_the_rules_and_every_wait_has_advice() {
         for second in [0, 1, 60] {
             let (standing, action) = decide(&me, &seen, &mut memory, Duration::from_secs(second));
             let holds = match (&standing, &action) {
-                (Standing::Founding, Some(Action::Start { .. })) => {
+                (Standing::Founding(_), Some(Action::Start { .. })) => {
                     marker.is_none() && identity.is_none() && (at.is_none() || !layout.addresses().is_empty())
                 }
                 (_, Some(Action::Operate(_, Operation::Replace { .. }))) => {
                     is_mine && is_here && leads && marker.is_some() && second == 60
                 }
+                (_, Some(Action::Operate(_, Operation::AddLearner { .. }))) => is_mine && !is_here,
                 (_, Some(Action::Operate(..))) => is_mine,
                 (Standing::Removed(_), _) => leads && stored == OURS && entry.is_none_or(|it| it.0 != id),
                 (Standing::Superseded(_), _) => is_confirmed && stored == OURS && entry.is_some_and(|it| it.2 == 12),
                 (Standing::SecondCluster(_), _) => leads && is_here && identity.is_none() && stored != OURS,
                 (Standing::WrongId(_), _) => leads && is_here && is_mine,
                 (Standing::Waiting(why) | Standing::NotAdmitted(why) | Standing::Rejoining(why), _) => {
-                    ["start ", "Start ", "member ", "set ", "silent for"].iter().any(|advice| why.contains(advice))
+                    ["start ", "Start ", "member ", "set ", "silent for"]
+                        .iter()
+                        .any(|advice| why.to_string().contains(advice))
                 }
                 _ => true,
             };
@@ -159,11 +169,55 @@ async fn a_name_that_leads_to_two_working_clusters_is_refused() {
     }
 }
 
+#[tokio::test]
+async fn a_claim_outlasts_a_failed_survey_and_ends_with_a_removal_or_a_recovery() {
+    for layout in ["join", "b:1", "peers"] {
+        for successor in [OURS, 8] {
+            let config = config(layout);
+            let is_founder = layout == "peers";
+            let layout = Layout::of(&config);
+            let mut memory = Memory::default();
+            let mut goes_ahead = |claimant: Option<Other>| {
+                let configured = response("b:1", if is_founder { 0 } else { 9 }, !is_founder, []);
+                let responses = claimant.into_iter().chain([configured]).collect();
+                let seen = Survey { responses, has_listened: true, ..Survey::default() };
+                let (standing, action) = decide(&me(&config, &layout, 0), &seen, &mut memory, Duration::ZERO);
+                standing.may_found() || action.is_some()
+            };
+            assert!(!goes_ahead(Some(response("x:1", OURS, false, [member(1, "a:1", 12)]))), "{layout:?}");
+            assert!(!goes_ahead(None), "{layout:?}");
+            assert!(goes_ahead(Some(response("x:1", successor, true, []))), "{layout:?} {successor}");
+        }
+    }
+}
+
+#[test]
+fn every_wait_for_a_response_names_the_address_and_its_error() {
+    let failures = [("b:1".to_owned(), d_engine_api::ClientError::unavailable("unknown CA"))].into();
+    let seen = Survey { addresses: vec!["b:1".into()], failures, ..Survey::default() };
+    let marker = Marker::emptied(OURS, Vec::new());
+    for layout in ["join", "b:1", "1=a:1,2=b:1", "a:1,b:1"] {
+        for (marker, identity) in [(None, None), (Some(&marker), None), (None, Some(format!("{OURS:032x}")))] {
+            let mut config = config(layout);
+            config.cluster.id = identity;
+            let layout = Layout::of(&config);
+            let expected = Expected::of(&config, false).unwrap();
+            let me = Me { marker, expected: expected.as_ref(), ..me(&config, &layout, 0) };
+            match decide(&me, &seen, &mut Memory::default(), Duration::from_secs(60)).0 {
+                Standing::Founding(Some(why)) | Standing::Waiting(why) | Standing::Rejoining(why) => {
+                    assert!(why.to_string().contains("b:1 (unknown CA)"), "{why}");
+                }
+                other => panic!("{layout:?}: {other:?}"),
+            }
+        }
+    }
+}
+
 #[test]
 fn a_cluster_that_is_declared_new_does_not_wait() {
     for (config, listens) in [(config("alone"), true), (config("alone").new_cluster(), false)] {
         let (layout, seen) = (Layout::of(&config), Survey::default());
-        let me = Me { phase: Phase::Starting { is_durable: true, has_listened: false }, ..me(&config, &layout, 0) };
+        let me = Me { phase: Phase::Starting { is_durable: true }, ..me(&config, &layout, 0) };
         assert_eq!(
             matches!(decide(&me, &seen, &mut Memory::default(), Duration::ZERO).1, Some(Action::Listen)),
             listens
@@ -193,6 +247,7 @@ async fn only_an_older_cluster_that_misses_these_very_members_stops_this_one() {
         matches!(decide(&me, &seen, &mut Memory::default(), Duration::ZERO).0, Standing::SecondCluster(_))
     };
     assert!(stops("alone", 0, |_| ()) && stops("alone", 1, |_| ()) && stops("derived", 0, |_| ()));
+    assert!(stops("alone", 0, |it| it.node = 5), "a reinstalled machine has lost its ID");
     assert!(!stops("alone", 2, |_| ()), "one address was reused");
     assert!(!stops("alone", 0, |it| it.address = "elsewhere:1".into()));
     assert!(!stops("alone", 0, |it| it.kind = "learner".into()));
@@ -223,7 +278,11 @@ async fn a_restored_cluster_stops_this_one_only_if_the_restored_member_has_run()
         seen.responses.push(remembering("y:1", false, follower_knows));
         let (standing, action) = decide(&me, &seen, &mut memory, Duration::ZERO);
         assert_eq!(matches!(standing, Standing::SecondCluster(_)), stops, "{case}");
-        assert_eq!(matches!(action, Some(Action::Warn(why)) if why.contains("cluster.id")), !stops, "{case}");
+        assert_eq!(
+            matches!(action, Some(Action::Warn(why)) if why.to_string().contains("cluster.id")),
+            !stops,
+            "{case}"
+        );
         assert!(decide(&me, &seen, &mut memory, Duration::ZERO).1.is_none(), "{case}: one warning is enough");
     }
 }

@@ -1,4 +1,4 @@
-//! Surveys, decides and acts for a running node. A member that follows a leader surveys only after its start and after a foreign call.
+//! Surveys, decides and acts for a running node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +12,9 @@ use crate::damage::{Damage, Marker, Method, reached};
 use crate::data_dir::{identity_file::Expected, second_cluster};
 use crate::node_core::NodeCore;
 use crate::node_core::tasks::{Rounds, membership::promotion};
-use crate::standing::decide::{Action, Me, Memory, Phase, decide, refused};
-use crate::standing::survey::{Others, Survey};
+use crate::standing::decide::{Action, Me, Memory, Phase, decide, must_survey, refused};
+use crate::standing::reason::Reason;
+use crate::standing::survey::{LISTEN_FOR, Others, Survey};
 use crate::standing::{Layout, Standing};
 use crate::util::threads::spawn_blocking;
 
@@ -28,48 +29,43 @@ pub(crate) struct Task {
     /// Absent for a volatile node.
     pub(crate) dir: Option<OpenDirectory>,
     pub(crate) others: Others,
+    /// An existing cluster may know this node's address.
+    pub(crate) can_be_called: bool,
 }
 
 impl Task {
     pub(crate) fn run(mut self, node: &Arc<NodeCore>) -> impl Future<Output = ()> + use<> {
-        if let Some(expected) = &self.expected {
-            node.standing.replace(Standing::Waiting(expected.waiting(&node.config.node.data_dir)));
+        if let Some(expected) = self.expected.clone() {
+            node.standing
+                .replace(Standing::Waiting(Reason::Expects { expected, dir: node.config.node.data_dir.clone() }));
         }
         self.others.add(self.marker.iter().flat_map(|marker| marker.peers.clone()));
-        let (mut must_ask_seeds, mut rounds, started) = (node.config.has_seeds(), Rounds::of(node), Instant::now());
-        let (mut memory, mut commit, mut followed_at, mut pause) = (Memory::default(), 0, started, Duration::ZERO);
+        let mut rounds = Rounds::of(node);
+        let started = Instant::now();
+        let mut memory = Memory::default();
+        let mut commit = 0;
+        let mut followed_at = started;
+        let mut pause = Duration::ZERO;
         async move {
             while let Some(node) = rounds.every(pause).await.filter(|node| node.view.status().role != Role::Failed) {
-                let (status, config, me) = (node.view.status(), &node.config, self.me(&node));
+                let status = node.view.status();
                 // A superseded node may well hear the leader, but it can commit nothing beyond its own replacement.
                 let is_named = crate::view::is_named(&status);
                 let has_advanced = std::mem::replace(&mut commit, status.commit) < status.commit;
-                if me.status.cluster == 0
+                if status.identity.cluster == 0
                     || status.leader.is_some() && is_named && (has_advanced || commit >= status.cluster_commit)
                 {
                     followed_at = Instant::now();
                 }
-                let (callers, is_member) =
-                    (node.transport.foreign_callers(), me.status.cluster != 0 && me.marker.is_none());
-                let must_survey = match is_member {
-                    false => {
-                        me.marker.is_some()
-                            || config.repair.automatic
-                            || config.has_seeds()
-                            || config.cluster.join.is_some()
-                    }
-                    true => {
-                        followed_at.elapsed() >= node.silence_max()
-                            || node.standing.exclusion().is_some()
-                            || callers.iter().any(|caller| me.may_yield_to(caller.cluster))
-                            || started.elapsed() >= node.silence_max() && std::mem::take(&mut must_ask_seeds)
-                    }
-                };
+                let is_led = followed_at.elapsed() < node.silence_max();
+                let is_member = status.identity.cluster != 0 && self.marker.is_none();
+                let has_listened = !self.can_be_called || started.elapsed() >= LISTEN_FOR;
+                let callers = node.transport.foreign_callers();
                 let mut seen = Survey::default();
-                if must_survey {
+                if must_survey(&self.me(&node), &callers, is_led, &mut memory, started.elapsed()) {
                     self.others.add(status.membership.members.into_iter().map(|member| member.address));
                     self.others.add(node.members.greeted().into_iter().filter_map(|it| node.transport.reached_at(it)));
-                    seen = self.others.survey(callers, is_member).await;
+                    seen = Survey { has_listened, ..self.others.survey(callers, is_member).await };
                 } else {
                     self.others.forget();
                 }
@@ -84,7 +80,7 @@ impl Task {
                     node.transport.note_leader(cluster, leader.status().node, &leader.address);
                 }
                 while self.step(&node, &mut seen, &mut memory, started.elapsed()).await {}
-                let eager = Duration::from_millis(config.raft.election_timeout_min_ms / 2);
+                let eager = Duration::from_millis(node.config.raft.election_timeout_min_ms / 2);
                 pause = INTERVAL_MAX.min(if is_member { node.silence_max() } else { eager });
             }
         }
@@ -96,18 +92,26 @@ impl Task {
         let (is_formed, is_membership_committed) = (raft.identity.formed, raft.commit >= raft.membership_index);
         let phase = Phase::Running { is_formed, is_membership_committed, has_state: node.has_state() };
         let (expected, marker) = (self.expected.as_ref(), self.marker.as_ref());
-        Me { config: &node.config, layout: &self.layout, expected, marker, status, phase }
+        Me {
+            config: &node.config,
+            layout: &self.layout,
+            expected,
+            marker,
+            status,
+            phase,
+            is_in_process: self.others.router.is_some(),
+        }
     }
 
     /// Decides and acts once. Returns whether the same survey allows another step.
     async fn step(&mut self, node: &Arc<NodeCore>, seen: &mut Survey, memory: &mut Memory, now: Duration) -> bool {
         let ((mut standing, action), events) = (decide(&self.me(node), seen, memory, now), Arc::clone(&node.events));
-        node.view.refuse_to_found(node.config.has_seeds() && standing != Standing::Founding);
+        node.view.refuse_to_found(!standing.may_found());
         if let Some(Action::Operate(member, operation)) = &action {
             match member.operate(operation.clone()).await {
                 Ok(_) if matches!(operation, Operation::Replace { .. }) => reached("admitted"),
                 Ok(done) => promotion::promote_later(node, operation, 0, done),
-                Err(error) => standing = refused(&self.me(node), &error),
+                Err(error) => standing = refused(&self.me(node), member, &error),
             }
         }
         self.publish(node, standing).await;
@@ -122,14 +126,14 @@ impl Task {
                 seen.request_check(&node.config, memory.cluster.unwrap_or(node.view.status().identity.cluster)).await;
                 return true;
             }
-            (Some(Action::Warn(text)), _) => {
-                tracing::warn!("{text}");
-                node.view.events.note(text);
+            (Some(Action::Warn(why)), _) => {
+                tracing::warn!("{why}");
+                node.view.events.note(why.to_string());
                 return true;
             }
             (Some(Action::SetAside(cause)), _) => {
                 // An error means that the runtime is shutting down.
-                let _ = spawn_blocking(move || events.report_damage(Damage::Lost, cause)).await;
+                let _ = spawn_blocking(move || events.report_damage(Damage::Lost, cause.to_string())).await;
                 return false;
             }
             _ => return false,
@@ -141,7 +145,7 @@ impl Task {
         match spawn_blocking(record).await {
             Ok(Ok(marker)) => self.marker = marker,
             Ok(Err(error)) => {
-                self.publish(node, Standing::Rejoining(format!("cannot record the rejoin: {error}"))).await
+                self.publish(node, Standing::Rejoining(Reason::CannotRecord { error: error.to_string() })).await
             }
             Err(_) => {}
         }
@@ -156,19 +160,19 @@ impl Task {
         match (&standing, &before) {
             _ if standing == before => return,
             // A member with an old membership would prefer this node to its successor.
-            (Standing::Superseded(why), _) => node.transport.withdraw(Some(why)),
+            (Standing::Superseded(why), _) => node.transport.withdraw(Some(&why.to_string())),
             (_, Standing::Superseded(_)) => node.transport.withdraw(None),
             _ => {}
         }
         let (failure, why) = match standing {
             Standing::Waiting(why) | Standing::NotAdmitted(why) if node.view.status().identity.cluster == 0 => {
-                return tracing::warn!(why, "this node has not joined the cluster yet");
+                return tracing::warn!(%why, "this node has not joined the cluster yet");
             }
             Standing::Removed(why) | Standing::Superseded(why) => (None, why),
             Standing::WrongId(why) | Standing::IdTaken(why) => (Some(FailureKind::Other), why),
             Standing::SecondCluster(why) => {
                 // The marker comes first, so that no restart after the stop can serve again.
-                let (dir, cluster, text) = (self.dir.clone(), node.view.status().identity.cluster, why.clone());
+                let (dir, cluster, text) = (self.dir.clone(), node.view.status().identity.cluster, why.to_string());
                 let mark = move || dir?.within(|dir| second_cluster::mark(dir, cluster, &text)).err();
                 if let Ok(Ok(Some(error))) = timeout(MARK_TIMEOUT, spawn_blocking(mark)).await {
                     tracing::warn!(%error, "cannot mark the data directory as that of a second cluster");
@@ -179,7 +183,7 @@ impl Task {
         };
         tracing::error!(node = node.id(), %why, "this node has stopped serving requests");
         if let Some(kind) = failure {
-            node.events.report_failure(kind, why);
+            node.events.report_failure(kind, why.to_string());
         }
     }
 }
