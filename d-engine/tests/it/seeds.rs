@@ -341,3 +341,28 @@ async fn peers_found_no_cluster_until_the_one_that_lists_one_of_them_has_removed
     eventually(|| async { nodes[0].remove(3).await.map_err(|_| d_engine::ClientError::Busy) }).await;
     until_it_votes(&other).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_address_holds_two_voters() {
+    let places = OverTcp::new(3);
+    let nodes = without_third(&places).await;
+    let heir = start(config(&places, 3, &[1]).id(4)).await;
+    reports(&heir, "`d-engine member remove 3").await;
+    let add = |promote| Operation::AddLearner { node: 4, address: places.address(3).into(), promote };
+    let is_refused = async |operation: Operation| {
+        let attempt = || async {
+            let error = nodes[0].operate(operation.clone()).await.unwrap_err();
+            if error.to_string().contains("two voters cannot share an address") { Ok(()) } else { Err(error) }
+        };
+        eventually(attempt).await;
+    };
+    is_refused(add(true)).await;
+    is_refused(Operation::Move { node: 2, address: places.address(3).into() }).await;
+    eventually(|| nodes[0].operate(add(false))).await;
+    is_refused(Operation::Promote { node: 4 }).await;
+    for operation in [Operation::Remove { node: 3 }, Operation::Promote { node: 4 }] {
+        eventually(|| async { nodes[0].operate(operation.clone()).await.map_err(|_| d_engine::ClientError::Busy) })
+            .await;
+    }
+    votes_with_the_data(&heir).await;
+}

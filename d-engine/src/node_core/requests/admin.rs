@@ -70,24 +70,41 @@ impl NodeCore {
             return Ok(Attempt::NotLeader);
         }
         let change = match operation.clone() {
-            Operation::AddLearner { node, address, .. } => {
+            Operation::AddLearner { node, address, promote } => {
                 let incarnation = self.probe(node, &address, &status, None).await?;
+                if promote {
+                    self.check_new_voter(node, &address, &status, None)?;
+                }
                 Change::AddLearner { node, incarnation, address }
             }
-            Operation::Promote { node } => Change::Promote { node },
+            Operation::Promote { node } => {
+                if let Some(member) = status.membership.member(node) {
+                    self.check_new_voter(node, &member.address, &status, None)?;
+                }
+                Change::Promote { node }
+            }
             Operation::Remove { node } => {
                 check_quorum_without(node, &status, |peer| self.is_active(peer))?;
                 Change::Remove { node }
             }
-            Operation::Replace { old, node, address, .. } => {
+            Operation::Replace { old, node, address, promote } => {
                 let incarnation = self.probe(node, &address, &status, Some(old)).await?;
+                if promote {
+                    self.check_new_voter(node, &address, &status, Some(old))?;
+                }
                 let replace = Change::Replace { old, node, incarnation, address };
                 if !replace.is_done_in(&status.membership) {
                     check_quorum_without(old, &status, |peer| self.is_active(peer))?;
                 }
                 replace
             }
-            Operation::Move { node, address } => Change::SetAddress { node, address },
+            Operation::Move { node, address } => {
+                // Members that swap addresses share one until both have moved, so a member that responds there may take it.
+                if let Err(taken) = self.check_new_voter(node, &address, &status, None) {
+                    self.probe(node, &address, &status, None).await.map_err(|_| taken)?;
+                }
+                Change::SetAddress { node, address }
+            }
             Operation::Transfer { to } => return self.transfer(to, deadline).await,
             Operation::Check => return checks::request_check(self),
             _ => {
@@ -101,6 +118,24 @@ impl NodeCore {
             return Ok(Attempt::NotLeader);
         }
         self.change(change, deadline).await
+    }
+
+    /// Refuses to list `node` at the address of another voter than `leaving`. Only one of the two could ever respond.
+    fn check_new_voter(&self, node: NodeId, address: &str, status: &Status, leaving: Option<NodeId>) -> Result<()> {
+        let membership = &status.membership;
+        let is_there =
+            |voter: &NodeId| membership.member(*voter).is_some_and(|it| it.address.eq_ignore_ascii_case(address));
+        let there = Vec::from_iter(membership.voters().filter(is_there));
+        // The in-process transport routes by ID.
+        if there.contains(&node) || self.transport.is_in_process() {
+            return Ok(());
+        }
+        let Some(holder) = there.into_iter().find(|voter| Some(*voter) != leaving) else { return Ok(()) };
+        let why = format!(
+            "two voters cannot share an address, and node {holder} is listed at {address}. If node {node} takes its place, \
+             first run `d-engine member remove {holder}`"
+        );
+        Err(Reason::Unsupported { why }.into())
     }
 
     /// A voter that has been silent for longer does not count as one that answers.
@@ -153,6 +188,9 @@ impl NodeCore {
             self.transport.ask_report(node, address).await.map_err(unreachable)?;
         if found.node != node {
             return Err(MembershipError::OtherNode { node, address: address.to_owned(), found: found.node }.into());
+        }
+        if found.incarnation == 0 {
+            return Err(unreachable("the node is still starting".to_owned()).into());
         }
         let ours = status.identity.cluster;
         if found.cluster != 0 && found.cluster != ours {
