@@ -308,14 +308,16 @@ impl Node {
 
     /// Replaces the member `old` with the node at `address` in a single membership change.
     ///
-    /// Use this when a member has failed permanently or lost its data directory. The new node starts as a learner and is promoted once it
-    /// has caught up. To bring a member back with an empty data directory, pass the same id for `old` and `node`. Succeeds without a change
-    /// if the replacement has already happened.
+    /// Use this when a member has failed permanently or lost its data directory. The new node starts as a learner. If it replaces a voter,
+    /// it is promoted once it has caught up. To bring a member back with an empty data directory, pass the same id for `old` and `node`.
+    /// Succeeds without a change if the replacement has already happened.
     ///
     /// # Errors
     /// Same as [`remove`](Node::remove).
     pub async fn replace(&self, old: NodeId, node: NodeId, address: impl Into<String>) -> Result<Operated> {
-        self.operate(Operation::Replace { old, node, address: address.into(), promote: true }).await
+        let address = address.into();
+        let promote = crate::node_core::tasks::membership::promotion::replaces_voter(self.core(), old, node).await?;
+        self.operate(Operation::Replace { old, node, address, promote }).await
     }
 
     /// Fetches the status of the node at `address`, connecting to it as a peer.

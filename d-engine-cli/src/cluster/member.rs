@@ -105,13 +105,14 @@ pub(crate) async fn member(command: Member) -> Result<(), Failure> {
                 );
                 return Err(Failure::new(why).next(format!("d-engine member replace {old} {new} {address} --force")));
             }
+            let promote = replaces_voter(&connection, old, new).await?;
             if old != new && has_joined_next_to(&connection, old, new, &address).await {
                 connection.operate(Operation::Remove { node: old }).await.or_check(CHECK)?;
                 print_error(format_args!("node {new} has already joined the cluster; removed node {old}"));
-                let added = add(&client, new, Operation::AddLearner { node: new, address, promote: true }, true).await;
+                let added = add(&client, new, Operation::AddLearner { node: new, address, promote }, promote).await;
                 return added.map_err(|failure| Failure { exit: Exit::Unknown, ..failure });
             }
-            add(&client, new, Operation::Replace { old, node: new, address, promote: true }, true).await
+            add(&client, new, Operation::Replace { old, node: new, address, promote }, promote).await
         }
     }
 }
@@ -176,7 +177,7 @@ async fn print_kind(client: &ClientArguments, connection: &Client, node: u64, in
         Ok(status) if status.members.iter().any(|member| member.node == node && !member.is_learner()) => {
             let remove = client.with_endpoints(format!("d-engine member remove {node}"));
             print_error(format_args!(
-                "warning: --learner does not demote a voter. To make node {node} a learner, run `{remove}`, and restart \
+                "warning: this command does not demote a voter. To make node {node} a learner, run `{remove}`, and restart \
                  the node with an empty data directory and --set cluster.learner=true"
             ));
             "already a voter"
@@ -250,6 +251,13 @@ async fn address_of(connection: &Client, node: u64) -> Result<String, Failure> {
     let status = status_of_leader(connection).await?;
     let member = status.members.into_iter().find(|member| member.node == node);
     member.map(|member| member.address).ok_or(MembershipError::UnknownMember { node }).or_try(CHECK)
+}
+
+/// A learner's replacement stays a learner, unless the leader was about to promote it. A retry finds only the new member.
+async fn replaces_voter(connection: &Client, old: u64, new: u64) -> Result<bool, Failure> {
+    let status = status_of_leader(connection).await?;
+    let member = |node| status.members.iter().find(|member| member.node == node);
+    Ok(!member(old).or(member(new)).is_some_and(MemberStatus::is_learner))
 }
 
 /// Whether the new node has added itself, so that only the old one remains to be removed.

@@ -68,6 +68,24 @@ fn adding_a_learner_succeeds_and_reports_whether_the_node_votes() {
 }
 
 #[test]
+fn a_replaced_learner_stays_a_learner() {
+    let dir = tempfile::tempdir().unwrap();
+    let one = Server::temporary();
+    let start = |name, id| Server::start(&dir.path().join(name), id, &free_address(), &["--join", &free_address()]);
+    one.run(&["member", "add", "2", &start("first", 2).address, "--learner", "--timeout", "30"]).ok();
+    for (name, id) in [("same", 2), ("other", 3)] {
+        let node = start(name, id);
+        for _retry in 0..2 {
+            let replaced =
+                one.run(&["member", "replace", "2", &id.to_string(), &node.address, "--force", "--timeout", "30"]);
+            assert_eq!(replaced.ok(), format!("node {id} is a learner"));
+            eventually("it has caught up", || node.run(&["get", "k"]).code == 3);
+        }
+    }
+    one.run(&["put", "k", "v"]).ok();
+}
+
+#[test]
 fn a_node_that_answers_and_takes_no_part_does_not_count() {
     let mut cluster = Cluster::start();
     assert_eq!(cluster.servers.remove(2).terminate(), 0);

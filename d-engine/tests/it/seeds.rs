@@ -366,3 +366,18 @@ async fn no_address_holds_two_voters() {
     }
     votes_with_the_data(&heir).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replaced_learner_stays_a_learner() {
+    let places = OverTcp::new(2);
+    let voter = ready(builder(config(&places, 1, &[1]).new_cluster())).await;
+    let mut learner = config(&places, 2, &[1]).id(2);
+    learner.cluster.learner = true;
+    shut_down([ready(builder(learner.clone())).await]).await;
+    fs::remove_dir_all(places.directory(2)).unwrap();
+    let emptied = start(learner).await;
+    eventually(|| voter.replace(2, 2, places.address(2))).await;
+    eventually(|| emptied.get("k")).await;
+    assert!(!places.directory(1).join("PROMOTIONS").exists());
+    assert!(voter.status().members.iter().any(|member| member.node == 2 && member.is_learner()));
+}

@@ -37,25 +37,43 @@ struct Promotion {
     recorded_at: Option<u64>,
 }
 
+/// Whether `node` should vote once it has replaced `old`. A retry finds only the new member.
+pub(crate) async fn replaces_voter(core: &NodeCore, old: NodeId, node: NodeId) -> Result<bool> {
+    let is_learner = || {
+        let membership = core.view.status().membership;
+        let member = membership.member(old).or(membership.member(node));
+        member.is_some_and(|member| member.kind == d_engine_core::MemberKind::Learner)
+    };
+    if is_learner() {
+        // This node may not know of its promotion yet.
+        core.confirm_read(false).await?;
+    }
+    Ok(!is_learner())
+}
+
 /// On the leader, records whether the node that `operation` is about to add is meant to vote. A learner that was meant to vote
-/// passes that on to its next incarnation, in which case this sets `promote` in `operation`.
+/// passes that on to its replacement, in which case this sets `promote` in `operation`.
 pub(crate) async fn prepare_promotion(
     core: &NodeCore,
     operation: &mut Operation,
     incarnation: u128,
     deadline: Instant,
 ) -> Result<Attempt<()>> {
-    let (Operation::AddLearner { node, promote, .. } | Operation::Replace { node, promote, .. }) = operation else {
-        return Ok(Attempt::Done(()));
+    let (old, node, promote) = match operation {
+        Operation::AddLearner { node, promote, .. } => (*node, *node, promote),
+        Operation::Replace { old, node, promote, .. } => (*old, *node, promote),
+        _ => return Ok(Attempt::Done(())),
     };
-    let (learner, promotions) = (Learner { node: *node, incarnation }, &core.view.promotions);
-    match core.view.status().membership.member(*node) {
+    let learner = Learner { node, incarnation };
+    let promotions = &core.view.promotions;
+    let membership = core.view.status().membership;
+    match (membership.member(node), membership.member(old)) {
         // A record would take effect even if the change were refused.
-        Some(member) if member.incarnation == incarnation => return Ok(Attempt::Done(())),
-        Some(member) if !*promote && member.kind == d_engine_core::MemberKind::Learner => {
+        (Some(member), _) if member.incarnation == incarnation => return Ok(Attempt::Done(())),
+        (_, Some(member)) if !*promote && member.kind == d_engine_core::MemberKind::Learner => {
             // A new leader may not have applied the record yet.
             core.confirm_read(false).await?;
-            *promote = promotions.recorded_at(Learner { incarnation: member.incarnation, ..learner }).is_some();
+            *promote = promotions.recorded_at(Learner { node: old, incarnation: member.incarnation }).is_some();
         }
         _ => {}
     }
