@@ -54,6 +54,15 @@ fn absent(node: &NodeView, evidence: &Evidence) -> Option<Finding> {
                 .advice("stop the node, and start it on the right directory:")
                 .next(after_wrong_directory(report)?)
         }
+        Ok(report) if node.kind.is_some() && ![0, evidence.view.cluster].contains(&report.status.cluster) => {
+            Finding::problem(MEMBERS, format!("{name} serves a second cluster: {why}"))
+                .expected("every member's address leads to this cluster; writes to the other one are never merged")
+                .advice(
+                    "stop that node, and restart it with its original settings, and with its original volume or an empty \
+                     data directory. If the address was reused on purpose, remove the member:",
+                )
+                .next(format!("d-engine member remove {}", node.node?))
+        }
         Ok(_) if is_short_of_space(node) => Finding::problem(MEMBERS, format!("{name} is short of disk space: {why}"))
             .expected("every member has room for more data")
             .advice(FREE_SPACE),

@@ -28,6 +28,7 @@ pub(super) async fn judge(config: NodeConfig, client: &Client) -> Vec<Finding> {
     let mut findings = machine.unwrap_or_default();
     findings.push(port);
     findings.extend(names);
+    findings.extend(config.warnings().into_iter().map(|why| Finding::warning("settings", why)));
     findings.extend(security::configured_certificates(&config));
     // Not at the same time as `port`: both bind the address.
     let errors = crate::program::builder(config.clone()).check().await;

@@ -131,7 +131,8 @@ fn judge(evidence: &Evidence) -> Vec<Finding> {
     findings.extend(snapshots::judge(evidence));
     findings.extend(notes::judge(&evidence.view));
     findings.extend(settings::judge(evidence));
-    findings.extend(settings::judge_seeds(evidence));
+    findings.extend(settings::judge_new(evidence));
+    findings.extend(settings::judge_other_clusters(evidence));
     findings.extend(security::certificates(evidence));
     findings.extend(access::judge(evidence));
     findings

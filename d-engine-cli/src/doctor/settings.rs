@@ -1,4 +1,4 @@
-//! Says whose settings were compared. The cluster view's notes name those that differ.
+//! Reports settings that can lead to a second cluster, and whose settings were compared. The cluster view's notes name those that differ.
 
 use super::evidence::{Evidence, Examined};
 use super::finding::{Finding, named};
@@ -22,8 +22,20 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Finding> {
     agree.then(|| Finding::ok(CHECK, format!("the cluster-wide settings are the same on {}", named(&compared))))
 }
 
-/// Reports the seeds that belong to another cluster.
-pub(super) fn judge_seeds(evidence: &Evidence) -> impl Iterator<Item = Finding> {
+/// Reports the members that still run with `cluster.new`.
+pub(super) fn judge_new(evidence: &Evidence) -> Option<Finding> {
+    let is_set = |node: &&Examined| node.report.shared_settings.iter().any(|(key, _)| key == "cluster.new");
+    let nodes = Vec::from_iter(evidence.nodes.iter().filter(is_set).map(|node| node.node));
+    (!nodes.is_empty()).then(|| {
+        Finding::warning(CHECK, format!("cluster.new is still set on {}", named(&nodes)))
+            .of(nodes)
+            .expected("it is set only for the first start of a cluster")
+            .advice("remove the key, or a node that loses its data can bootstrap a second cluster")
+    })
+}
+
+/// Reports the seeds that belong to another cluster, and the other clusters that list a member.
+pub(super) fn judge_other_clusters(evidence: &Evidence) -> impl Iterator<Item = Finding> {
     evidence.told().flat_map(|(node, told)| {
         let warn = |why: &String| Finding::warning(CHECK, format!("{}: {why}", named(&[node.node]))).of([node.node]);
         told.inspection.foreign_seeds.iter().map(warn)

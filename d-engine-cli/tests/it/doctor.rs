@@ -153,3 +153,27 @@ fn a_wrong_configuration_and_a_cluster_that_does_not_answer_are_said_as_by_other
     run(&["doctor", "--set", "node.idd=1"]).failed(2, "did you mean node.id");
     run(&["doctor", "--endpoints", &free_address()]).failed(1, "1 problem");
 }
+
+#[test]
+fn a_leftover_cluster_new_and_the_second_cluster_that_it_founds_are_reported() {
+    let mut cluster = Cluster::start();
+    cluster.servers.pop().unwrap().kill();
+    let data = cluster.data(9);
+    let address = &cluster.addresses[2];
+    let reports = |arguments: &[&str], text: &str| {
+        findings(arguments).0.iter().any(|it| it["verdict"] != "ok" && it["found"].as_str().unwrap().contains(text))
+    };
+    let listen = format!("--set=node.listen={address}");
+    let flags = ["--set=cluster.new=true", &listen, "--data", data.to_str().unwrap()];
+    let checked = run(&[&["serve", "--check"], &flags[..]].concat());
+    assert!(checked.code == 0 && checked.err.contains("cluster.new is set"), "{checked:?}");
+    assert!(reports(&[&["--endpoints", address], &flags[..]].concat(), "cluster.new is set"));
+
+    let _second = Server::start(&data, 9, address, &flags[..1]);
+    eventually("the key is reported", || reports(&["--endpoints", address], "cluster.new is still set on node 9"));
+    for endpoint in [&cluster.addresses[0], address] {
+        eventually("both sides report it", || reports(&["--endpoints", endpoint], "serves a second cluster"));
+    }
+    eventually("the advice works", || cluster.servers[0].run(&["member", "remove", "3"]).code == 0);
+    eventually("the report ends", || !reports(&["--endpoints", address], "serves a second cluster"));
+}

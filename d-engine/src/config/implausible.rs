@@ -1,4 +1,4 @@
-//! Finds sizes and rates whose unit was probably forgotten.
+//! Finds settings that are probably a mistake, such as a size whose unit was forgotten.
 
 use super::NodeConfig;
 use super::key::{Key, keys};
@@ -23,6 +23,11 @@ impl NodeConfig {
             let used = segment.clamp(*SEGMENT_BYTES.start(), *SEGMENT_BYTES.end());
             warnings
                 .push(format!("storage.segment_bytes_max is {segment} bytes, which is out of range; {used} is used"));
+        }
+        if self.cluster.new {
+            let why = "cluster.new is set; remove it once the cluster exists, or this node can bootstrap a second cluster if \
+                       it loses its data";
+            warnings.push(why.to_owned());
         }
         warnings
     }

@@ -31,6 +31,8 @@ impl NodeConfig {
             let key_file = if self.backup.key_file.is_some() { "set" } else { "(none)" };
             settings.push(("backup.key_file".to_owned(), key_file.to_owned()));
         }
+        // It should be unset on all members. Reporting `false` too would make it look like a value to agree on.
+        settings.extend(self.cluster.new.then(|| ("cluster.new".to_owned(), "true".to_owned())));
         settings
     }
 }

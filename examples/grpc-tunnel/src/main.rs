@@ -26,9 +26,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             Server::builder().add_service(TunnelServer { network, secret: secret.clone() }).serve_with_incoming(port),
         );
     }
+    println!("the first start listens for an existing cluster, which takes a moment");
     for (address, network) in seeds.iter().zip(&networks) {
         let config = NodeConfig::for_dir(dir.path().join(address.replace(':', "-"))).advertise(address).seeds(&seeds);
-        nodes.push(Node::builder(config.new_cluster()).network(network).start().await?);
+        nodes.push(Node::builder(config).network(network).start().await?);
     }
     nodes[0].wait_ready(Duration::from_secs(30)).await?;
     nodes[0].put("colour", "blue").await?;
