@@ -103,7 +103,7 @@ pub(super) fn settle_hosts(world: &mut World, hosts: &[usize], cluster: Option<u
 
 /// Does what a node says, as far as it applies: `cluster` is `None` if the operator means to leave the former cluster behind.
 fn follow_advice(world: &mut World, host: usize, cluster: Option<u128>) -> io::Result<()> {
-    let has_exited = world.hosts[host].process.as_mut().is_none_or(|process| process.ended().is_some());
+    let has_exited = world.has_exited(host);
     let status = world.status(host).unwrap_or_default();
     let said = if has_exited { last_error(world, host) } else { status.failure.unwrap_or_default() };
     let command = |start: &str| said.split('`').skip(1).step_by(2).find_map(|quoted| quoted.strip_prefix(start));
@@ -132,7 +132,7 @@ fn follow_advice(world: &mut World, host: usize, cluster: Option<u128>) -> io::R
     world.start(host)
 }
 
-fn last_error(world: &World, host: usize) -> String {
+pub(super) fn last_error(world: &World, host: usize) -> String {
     let log = fs::read_to_string(world.file(host, "log")).unwrap_or_default();
     log.lines().rfind(|line| line.starts_with("error")).unwrap_or_default().to_owned()
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use d_engine_core::sync::lock;
 
 use super::Checked;
-use super::operator::{check, eventually, insist, require, settle, settle_hosts};
+use super::operator::{check, eventually, insist, last_error, require, settle, settle_hosts};
 use super::world::{Layout, World};
 use crate::accidents::findings::Rule;
 
@@ -26,6 +26,8 @@ pub(super) const STEPS: &[(&str, Step)] = &[
     ("empty", |world, host| Ok(world.empty(host).and_then(|()| world.start(host))?)),
     ("boot-early", boot_early),
     ("boot-without-volume", boot_without_volume),
+    ("boot-without-store", boot_without_store),
+    ("reinstall", reinstall),
     ("move", |world, host| relocate(world, vec![host])),
     ("move-all", |world, _| relocate(world, Vec::from_iter(world.members.clone()))),
     ("edit-seeds", edit_seeds),
@@ -164,6 +166,79 @@ fn boot_without_volume(world: &mut World, host: usize) -> Checked {
     sleep(MOMENT * world.random.u32(1..=2));
     world.empty(host).and_then(|()| fs::rename(volume, world.data(host)))?;
     Ok(world.start(host)?)
+}
+
+/// The volumes of some stores are not mounted. The node recovers without them, or refuses until they are back.
+fn boot_without_store(world: &mut World, host: usize) -> Checked {
+    const MISSING: [&[&str]; 5] = [&["log"], &["log"], &["kv"], &["snapshots"], &["log", "kv"]];
+    let stores = MISSING[world.random.usize(..MISSING.len())];
+    let data = world.data(host);
+    if world.random.bool() {
+        insist(world, &format!("snapshot make --endpoints {}", world.listen(host)))?;
+    }
+    world.kill(host)?;
+    for store in stores {
+        fs::create_dir_all(data.join(store))?;
+        fs::rename(data.join(store), data.with_extension(store))?;
+        fs::create_dir(data.join(store))?;
+    }
+    world.hosts[host].released = None;
+    world.start(host)?;
+    let has_refused =
+        eventually(world, Rule::Return, "a node without a store neither recovers nor refuses", |world| {
+            if world.has_exited(host) {
+                let said = last_error(world, host);
+                return require(stores.iter().any(|store| said.contains(store.trim_end_matches('s'))), said)
+                    .map(|()| true);
+            }
+            let status = world.status(host).unwrap_or_default();
+            require(
+                Some(status.cluster) == world.cluster,
+                format!("host {host} without {stores:?}: {:?}", status.failure),
+            )?;
+            Ok(false)
+        })?;
+    if !has_refused {
+        return Ok(stores.iter().try_for_each(|store| fs::remove_dir_all(data.with_extension(store)))?);
+    }
+    for store in stores {
+        fs::remove_dir_all(data.join(store))?;
+        fs::rename(data.with_extension(store), data.join(store))?;
+    }
+    Ok(world.start(host)?)
+}
+
+/// A member, which may be a learner, keeps only its address. It starts without settings, with a new ID, or with the address of
+/// another cluster, and must stay out of every cluster but its own.
+fn reinstall(world: &mut World, _: usize) -> Checked {
+    let host = world.random.choice(world.members.clone()).expect("a cluster has members");
+    let contact = world.voters().into_iter().find(|voter| *voter != host).expect("a cluster has several voters");
+    let way = if world.random.bool() { "--seeds" } else { "--join" };
+    let neighbour = world.add_host()?;
+    let flags = match world.random.u8(..3) {
+        0 => Vec::new(),
+        1 => vec!["--id=999".to_owned(), format!("{way}={}", world.advertised(contact))],
+        _ => {
+            world.start(neighbour)?;
+            settle_hosts(world, &[neighbour], None)?;
+            vec![format!("--id={}", world.hosts[host].id), format!("{way}={}", world.advertised(neighbour))]
+        }
+    };
+    world.empty(host)?;
+    let _ = fs::remove_file(world.file(host, "identity"));
+    world.start_with(host, &flags)?;
+    sleep(MOMENT);
+    eventually(world, Rule::One, "a reinstalled member is not waiting for its cluster", |world| {
+        let status = world.status(host).unwrap_or_default();
+        let is_waiting = status.cluster == 0 && status.incarnation != 0 && status.failure.is_some();
+        let is_back = Some(status.cluster) == world.cluster && status.node == world.hosts[host].id;
+        require(
+            is_waiting || is_back,
+            format!("host {host} with {flags:?} is node {} of {:032x}", status.node, status.cluster),
+        )
+    })?;
+    settle(world)?;
+    Ok(world.empty(neighbour).and_then(|()| world.release_name(neighbour))?)
 }
 
 fn relocate(world: &mut World, mut hosts: Vec<usize>) -> Checked {

@@ -133,25 +133,35 @@ impl<'a> World<'a> {
     }
 
     pub(super) fn start(&mut self, host: usize) -> io::Result<()> {
+        let once = std::mem::take(&mut self.hosts[host].once);
+        let it = &self.hosts[host];
+        let id = (!matches!(self.plan.layout, Layout::Seeds | Layout::OneSeed)).then(|| format!("--id={}", it.id));
+        let learner = it.is_learner.then(|| "--set=cluster.learner=true".to_owned());
+        let flags = Vec::from_iter(id.into_iter().chain(learner).chain(it.flags.clone()).chain(once));
+        self.start_with(host, &flags)
+    }
+
+    /// Starts a node with `flags` instead of its ID and its cluster settings.
+    pub(super) fn start_with(&mut self, host: usize, flags: &[String]) -> io::Result<()> {
         self.kill(host)?;
-        let (once, it) = (std::mem::take(&mut self.hosts[host].once), &self.hosts[host]);
+        let it = &self.hosts[host];
         let mut command = self.command(it.released.as_ref().unwrap_or(&self.rig.program));
         command
             .args(["serve", "--exit-with-parent", "--log=info", "--listen", &self.listen(host), "--data"])
             .arg(self.data(host));
         command.args(["--advertise", &self.advertised(host), &format!("--set=repair.automatic={}", self.plan.repairs)]);
-        command.args((!matches!(self.plan.layout, Layout::Seeds | Layout::OneSeed)).then(|| format!("--id={}", it.id)));
         let identity = format!("--set=node.identity_file={}", self.file(host, "identity").display());
-        command
-            .args(self.plan.has_identity_files.then_some(identity))
-            .args(it.is_learner.then_some("--set=cluster.learner=true"));
-        command.args(&self.engine_flags).args(&it.flags).args(once);
+        command.args(self.plan.has_identity_files.then_some(identity)).args(&self.engine_flags).args(flags);
         self.hosts[host].process = Some(Process::start(command, &self.file(host, "log"), Lifetime::WithParent)?);
         Ok(())
     }
 
     pub(super) fn kill(&mut self, host: usize) -> io::Result<()> {
         self.hosts[host].process.take().map_or(Ok(()), |mut process| process.kill())
+    }
+
+    pub(super) fn has_exited(&mut self, host: usize) -> bool {
+        self.hosts[host].process.as_mut().is_none_or(|process| process.ended().is_some())
     }
 
     /// Stops a node, deletes its data, and upgrades it.
