@@ -3,6 +3,7 @@
 //! Only one cluster runs at a time, because its background work would slow down another. Each part starts a new one.
 
 mod client;
+mod data;
 mod job_queue;
 mod log;
 mod native;
@@ -10,6 +11,8 @@ mod plot;
 mod queue;
 mod requests;
 mod results;
+mod snapshots;
+mod steady_puts;
 mod system;
 
 use std::path::{Path, PathBuf};
@@ -23,11 +26,13 @@ use three_nodes::Result;
 
 use crate::processes::{Binary, cpu_time, drain};
 use crate::repeat::{Completed, Until};
-use results::{Column, Results};
+use data::Data;
+use results::{Column, Ratio, Results};
 use system::{Kind, System};
 
 const CLIENTS: usize = 100;
 const VALUE_BYTES: usize = 256;
+const PAGE_KEYS: u32 = 500;
 const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Args)]
@@ -55,7 +60,7 @@ pub(crate) struct Backends {
     /// Also writes the figures of every round to this file, which is updated during the run
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Also draws the CPU time of puts and gets into this SVG file
+    /// Also draws the CPU time of puts and gets, at the last of --keys, into this SVG file
     #[arg(long, value_name = "FILE")]
     plot: Option<PathBuf>,
     #[command(flatten)]
@@ -64,12 +69,16 @@ pub(crate) struct Backends {
 
 #[derive(Args, Serialize)]
 struct Sizes {
-    /// Keys in the part requests; the part native has a third as many
-    #[arg(long, default_value_t = 300_000, value_parser = value_parser!(u64).range(1..))]
-    keys: u64,
-    /// Puts of random keys; the part requests adds a fifth as many transactions
-    #[arg(long, default_value_t = 50_000, value_parser = value_parser!(u64).range(1..))]
-    puts: u64,
+    /// Numbers of keys in the parts requests and native, each on a new cluster; a million keys are 261 MiB
+    #[arg(long, value_delimiter = ',', default_values_t = [100_000, 3_000_000], value_parser = value_parser!(u64).range(1..))]
+    keys: Vec<u64>,
+    /// The cache of the disk backends in the parts requests, queue and native
+    #[arg(long, default_value_t = 256, value_parser = value_parser!(u32).range(1..))]
+    cache_mib: u32,
+    /// Puts of random keys, which include four compactions and a snapshot; by default one per key, which is about how often a
+    /// large store takes snapshots
+    #[arg(long, value_parser = value_parser!(u64).range(1_000..))]
+    puts: Option<u64>,
     /// Jobs that pass through the queue in the part queue
     #[arg(long, default_value_t = 50_000, value_parser = value_parser!(u64).range(1..))]
     jobs: u64,
@@ -87,7 +96,7 @@ enum Part {
     Requests,
     /// The etcd API: reading the head of a queue, before and after many jobs
     Queue,
-    /// The native client, without history: puts and cached point reads
+    /// The native client, without history: puts, gets and pages
     Native,
     /// A job queue, on three nodes in this process
     App,
@@ -108,25 +117,42 @@ impl Backends {
         self.save(&results)?;
         for round in 1..=self.rounds {
             for &part in &self.only {
-                for system in systems.iter().filter(|system| part.applies_to(system)) {
-                    let what = format!("round {round}, {}, {}", name(&part), system.name());
-                    eprintln!("{what}");
-                    let dir = tempfile::tempdir_in(&self.dir)?;
-                    let (started, mut column) = (Instant::now(), results.column(system.name(), round));
-                    match part.measure(system, &self.sizes, dir.path(), &mut column).await {
-                        Ok(()) => eprintln!("    took {:.1} s", started.elapsed().as_secs_f64()),
-                        Err(why) => {
-                            eprintln!("    failed: {why}{}", log_tails(dir.path()));
-                            results.failures.push(format!("{what}: {why}"));
-                        }
+                let sizes = if part.depends_on_keys() { &self.sizes.keys[..] } else { &self.sizes.keys[..1] };
+                for &keys in sizes {
+                    for system in systems.iter().filter(|system| part.applies_to(system)) {
+                        self.measure_part(part, system, Data { keys }, round, &mut results).await?;
                     }
-                    self.save(&results)?;
                 }
             }
             systems.reverse();
         }
         println!("{}", results.table());
         if results.failures.is_empty() { Ok(()) } else { Err(results.failures.join("\n").into()) }
+    }
+
+    /// Records a failure of the part in `results`, so that the other parts still run.
+    async fn measure_part(
+        &self,
+        part: Part,
+        system: &System,
+        data: Data,
+        round: u32,
+        results: &mut Results,
+    ) -> Result<()> {
+        let prefix = if part.depends_on_keys() { row_prefix(data.keys) } else { String::new() };
+        let what = format!("round {round}, {prefix}{}, {}", name(&part), system.name());
+        eprintln!("{what}");
+        let dir = tempfile::tempdir_in(&self.dir)?;
+        let started = Instant::now();
+        let mut column = results.column(system.name(), round).with_prefix(prefix);
+        match part.measure(system, data, &self.sizes, dir.path(), &mut column).await {
+            Ok(()) => eprintln!("    took {:.1} s", started.elapsed().as_secs_f64()),
+            Err(why) => {
+                eprintln!("    failed: {why}{}", log_tails(dir.path()));
+                results.failures.push(format!("{what}: {why}"));
+            }
+        }
+        self.save(results)
     }
 
     fn systems(&self) -> Result<Vec<System>> {
@@ -146,8 +172,10 @@ impl Backends {
     }
 
     fn save(&self, results: &Results) -> Result<()> {
-        if let Some(path) = &self.plot {
-            std::fs::write(path, plot::svg(results))
+        if let Some(path) = &self.plot
+            && let Some(&keys) = self.sizes.keys.last()
+        {
+            std::fs::write(path, plot::svg(results, &row_prefix(keys)))
                 .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
         }
         let Some(path) = &self.json else { return Ok(()) };
@@ -158,7 +186,25 @@ impl Backends {
     }
 }
 
+fn row_prefix(keys: u64) -> String {
+    format!("{keys} keys: ")
+}
+
+impl Sizes {
+    fn puts(&self, data: Data) -> u64 {
+        self.puts.unwrap_or(data.keys.max(1_000))
+    }
+
+    fn read_time(&self) -> Duration {
+        Duration::from_secs_f64(self.seconds)
+    }
+}
+
 impl Part {
+    fn depends_on_keys(self) -> bool {
+        matches!(self, Self::Requests | Self::Native)
+    }
+
     fn applies_to(self, system: &System) -> bool {
         match self {
             Self::Requests | Self::Queue => true,
@@ -167,11 +213,20 @@ impl Part {
         }
     }
 
-    async fn measure(self, system: &System, sizes: &Sizes, dir: &Path, column: &mut Column<'_>) -> Result<()> {
+    async fn measure(
+        self,
+        system: &System,
+        data: Data,
+        sizes: &Sizes,
+        dir: &Path,
+        column: &mut Column<'_>,
+    ) -> Result<()> {
         match self {
-            Self::Requests => requests::measure(system.servers(dir).await?, sizes, column).await,
-            Self::Queue => queue::measure(system.servers(dir).await?, sizes, column).await,
-            Self::Native => native::measure(system.processes(dir).await?, sizes, column).await,
+            Self::Requests => {
+                requests::measure(system.servers(dir, sizes.cache_mib).await?, system.kind, data, sizes, column).await
+            }
+            Self::Queue => queue::measure(system.servers(dir, sizes.cache_mib).await?, sizes, column).await,
+            Self::Native => native::measure(system.processes(dir, sizes.cache_mib).await?, data, sizes, column).await,
             Self::App => job_queue::measure(system.kind.engine()?, sizes.app_jobs, dir, column).await,
             Self::Log => log::measure(system.kind, dir, column).await,
         }
@@ -188,7 +243,7 @@ struct Measured {
 impl Measured {
     /// Reads leave no work behind, so they can run for a fixed time. A quarter of that time is added to warm up.
     async fn reads(nodes: &LocalCluster, sizes: &Sizes, run: impl AsyncFn(Until) -> Result<Completed>) -> Result<Self> {
-        let time = Duration::from_secs_f64(sizes.seconds);
+        let time = sizes.read_time();
         run(Until::Elapsed(time / 4)).await?;
         Self::of(nodes, run(Until::Elapsed(time))).await
     }
@@ -208,6 +263,11 @@ impl Measured {
         let completed = run.await?;
         let cpu_us = completed.micros_each(cpu_time(&pids)?.saturating_sub(before));
         Ok(Self { per_second: completed.per_second(), cpu_us })
+    }
+
+    fn record(&self, request: &str, column: &mut Column<'_>) {
+        column.add(&format!("{request}, requests/s"), self.per_second);
+        column.compare(&format!("{request}, µs of CPU"), self.cpu_us, Ratio::EtcdToOurs);
     }
 }
 

@@ -23,6 +23,13 @@ pub(crate) struct Completed {
 }
 
 impl Completed {
+    /// Times `run`, which returns the number of its requests.
+    pub(crate) async fn timed(run: impl Future<Output = Result<u64>>) -> Result<Self> {
+        let started = Instant::now();
+        let count = run.await?;
+        Ok(Self { count, took: started.elapsed() })
+    }
+
     pub(crate) fn per_second(&self) -> f64 {
         self.count as f64 / self.took.as_secs_f64()
     }

@@ -7,14 +7,19 @@ use cluster_bench::servers::Servers;
 use d_engine_etcd::proto::etcdserverpb::kv_client::KvClient;
 use d_engine_etcd::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use d_engine_etcd::proto::etcdserverpb::request_op::Request;
+use d_engine_etcd::proto::etcdserverpb::watch_client::WatchClient;
+use d_engine_etcd::proto::etcdserverpb::watch_request::RequestUnion;
 use d_engine_etcd::proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, SnapshotRequest, TxnRequest,
+    WatchCreateRequest, WatchRequest,
 };
 use three_nodes::Result;
+use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-use super::VALUE_BYTES;
+use super::BACKGROUND_TIMEOUT;
+use super::data::Data;
 use crate::etcd::calls::{self, CONNECTIONS};
 use crate::processes::STEP_TIMEOUT;
 use crate::repeat::{Until, repeat};
@@ -70,17 +75,20 @@ impl EtcdClient {
         repeat(BULK_IN_FLIGHT, Until::Count((end - start).div_ceil(BULK_OPERATIONS)), transaction).await.map(drop)
     }
 
-    /// Reads a key that has not changed since [`fill`](Self::fill).
-    pub(super) async fn get(self, number: u64) -> Outcome {
-        let request = RangeRequest { key: key(number).into(), ..RangeRequest::default() };
+    /// Reads a key at a past revision, or at the current one.
+    pub(super) async fn get(self, data: Data, number: u64, revision: Option<i64>) -> Outcome {
+        let request =
+            RangeRequest { key: key(number).into(), revision: revision.unwrap_or(0), ..RangeRequest::default() };
         match &KvClient::new(self.channel()).range(request).await?.get_ref().kvs[..] {
-            [found] if found.value == value(number, VALUE_BYTES) => Ok(()),
-            _ => Err(Status::data_loss(format!("{} is missing or has another value", key(number)))),
+            [found] if revision.is_none_or(|revision| found.mod_revision <= revision) => {
+                data.verify(number, &found.value).map_err(Status::data_loss)
+            }
+            _ => Err(Status::data_loss(format!("{} is missing or too new", key(number)))),
         }
     }
 
-    /// Reads up to `limit` keys and counts the rest, starting at `from`. The range must contain the keys `expected`.
-    pub(super) async fn page(self, from: u64, limit: u64, expected: Range<u64>) -> Outcome {
+    /// Reads up to `limit` keys and counts the rest, starting at `from`. The range must contain `count` keys, from `first` on.
+    pub(super) async fn page(self, from: u64, limit: u64, first: u64, count: u64) -> Outcome {
         let request = RangeRequest {
             key: key(from).into(),
             range_end: KEYS_END.into(),
@@ -88,15 +96,48 @@ impl EtcdClient {
             ..RangeRequest::default()
         };
         let page = KvClient::new(self.channel()).range(request).await?.into_inner();
-        let (first, count) = (key(expected.start), expected.end - expected.start);
+        let first = key(first);
         let is_right = page.count == count.cast_signed()
             && page.kvs.len() as u64 == limit.min(count)
             && page.kvs.first().is_some_and(|found| found.key == first);
         if is_right { Ok(()) } else { Err(Status::data_loss(format!("expected {count} keys, starting at {first}"))) }
     }
 
-    pub(super) async fn put(self, number: u64, seed: u64) -> Outcome {
-        let request = PutRequest { key: key(number).into(), value: value(seed, VALUE_BYTES), ..PutRequest::default() };
+    /// Watches all keys until it has received these revisions, each of which must have one event.
+    pub(super) async fn watch(self, mut revisions: Range<i64>) -> Outcome {
+        let create = WatchCreateRequest {
+            key: key(0).into(),
+            range_end: KEYS_END.into(),
+            start_revision: revisions.start,
+            ..WatchCreateRequest::default()
+        };
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let mut client = WatchClient::new(self.channel()).max_decoding_message_size(usize::MAX);
+        // The request stream must end, or dropping the responses would not cancel the watch.
+        let mut responses = client.watch(tokio_stream::once(request)).await?.into_inner();
+        while !revisions.is_empty() {
+            let next = timeout(STEP_TIMEOUT, responses.message()).await;
+            let response = next.map_err(|_| Status::deadline_exceeded("the watch has stalled"))??;
+            let response = response.filter(|response| !response.canceled);
+            let events = response.ok_or_else(|| Status::aborted("the watch was cancelled"))?.events;
+            for (event, revision) in events.into_iter().zip(&mut revisions) {
+                if event.kv.is_none_or(|record| record.mod_revision != revision) {
+                    return Err(Status::data_loss(format!("the watch has skipped revision {revision}")));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates a key directly after the key with this number. `serial` distinguishes it from others in that place.
+    pub(super) async fn insert_after(&self, number: u64, serial: usize) -> Outcome {
+        let request = PutRequest { key: format!("{}/{serial}", key(number)).into(), ..PutRequest::default() };
+        KvClient::new(self.channel()).put(request).await.map(drop)
+    }
+
+    pub(super) async fn put(self, data: Data, number: u64) -> Outcome {
+        let (key, value) = data.put(number);
+        let request = PutRequest { key: key.into(), value, ..PutRequest::default() };
         KvClient::new(self.channel()).put(request).await.map(drop)
     }
 
@@ -104,13 +145,16 @@ impl EtcdClient {
         calls::update(self.channel(), key(number).into(), value(seed, 2_048)).await
     }
 
-    /// Compacts all history. etcd responds once it has removed the revisions; d-engine removes them afterwards.
-    pub(super) async fn compact(&self) -> Result<()> {
-        let mut client = KvClient::new(self.leader.connect().await?);
-        let response = client.range(RangeRequest { key: key(0).into(), ..RangeRequest::default() }).await?;
-        let revision = response.into_inner().header.ok_or("a response has no header")?.revision;
-        client.compact(CompactionRequest { revision, physical: true }).await?;
-        Ok(())
+    pub(super) async fn revision(&self) -> Result<i64> {
+        let request = RangeRequest { key: key(0).into(), ..RangeRequest::default() };
+        let response = KvClient::new(self.channel()).range(request).await?;
+        Ok(response.into_inner().header.ok_or("a response has no header")?.revision)
+    }
+
+    /// etcd responds once it has removed the revisions; d-engine removes them afterwards.
+    pub(super) async fn compact(self, revision: i64) -> Outcome {
+        let channel = Endpoint::clone(&self.leader).timeout(BACKGROUND_TIMEOUT).connect_lazy();
+        KvClient::new(channel).compact(CompactionRequest { revision, physical: true }).await.map(drop)
     }
 
     /// Downloads a snapshot on a connection of its own, as `etcdctl snapshot save` does, and returns its size in bytes.

@@ -2,7 +2,9 @@
 //!
 //! RocksDB and sled are measured with the logs that they implement themselves. By default, their nodes use the file log instead.
 
+use std::fs::File;
 use std::hint::black_box;
+use std::io;
 use std::path::Path;
 use std::time::Instant;
 
@@ -24,18 +26,33 @@ const BATCH: u64 = 100;
 const SPAN: u64 = 10_000;
 
 pub(super) async fn measure(kind: Kind, dir: &Path, column: &mut Column<'_>) -> Result<()> {
-    let (dir, options) = (&dir.join("log"), &BackendOptions::default());
+    let options = &BackendOptions::default();
     match kind {
-        Kind::File => methods(&*d_engine::file::Files::open_log(dir, options)?.log_store(), column).await,
-        Kind::Mem => methods(&*d_engine::mem::Memory::open_log(dir, options)?.log_store(), column).await,
+        Kind::File => on_disk(|dir| Ok(d_engine::file::Files::open_log(dir, options)?), dir, column).await,
+        Kind::Mem => {
+            methods(&*d_engine::mem::Memory::open_log(dir, options)?.log_store(), column).await?;
+            recent_reads(&*d_engine::mem::Memory::open_log(dir, options)?.log_store(), column).await
+        }
         #[cfg(feature = "rocksdb")]
-        Kind::Rocksdb => methods(&*d_engine::rocksdb::RocksStorageEngine::open(dir)?.log_store(), column).await,
+        Kind::Rocksdb => on_disk(|dir| Ok(d_engine::rocksdb::RocksStorageEngine::open(dir)?), dir, column).await,
         #[cfg(feature = "redb")]
-        Kind::Redb => methods(&*d_engine_redb::Redb::open_log(dir, options)?.log_store(), column).await,
+        Kind::Redb => on_disk(|dir| Ok(d_engine_redb::Redb::open_log(dir, options)?), dir, column).await,
         #[cfg(feature = "sled")]
-        Kind::Sled => methods(&*d_engine::sled::SledStorageEngine::open(dir)?.log_store(), column).await,
+        Kind::Sled => on_disk(|dir| Ok(d_engine::sled::SledStorageEngine::open(dir)?), dir, column).await,
         _ => Err(kind.missing_feature().into()),
     }
+}
+
+async fn on_disk<E: StorageEngine>(
+    open: impl Fn(&Path) -> Result<E>,
+    dir: &Path,
+    column: &mut Column<'_>,
+) -> Result<()> {
+    methods(&*open(&dir.join("methods"))?.log_store(), column).await?;
+    let dir = &dir.join("reads");
+    recent_reads(&*open(dir)?.log_store(), column).await?;
+    // Reopening the log empties its own caches.
+    disk_reads(&*open(dir)?.log_store(), dir, column).await
 }
 
 async fn methods(log: &dyn LogStore, column: &mut Column<'_>) -> Result<()> {
@@ -48,15 +65,8 @@ async fn methods(log: &dyn LogStore, column: &mut Column<'_>) -> Result<()> {
     let per_second = ENTRIES as f64 / started.elapsed().as_secs_f64();
     column.check("own log: persist_entries, entries/s", per_second, Above(100_000.0));
 
-    let entry =
-        async |number: u64| require(log.entry(1 + pick(number, ENTRIES)).await?.is_some(), "an entry is missing");
-    column.check("own log: entry, µs", median_ms(1000, entry).await? * 1e3, Below(1000.0));
-
-    let range = async |number: u64| {
-        let entries = log.get_entries(number * SPAN + 1..=(number + 1) * SPAN).await?;
-        require(entries.len() as u64 == SPAN, "a range is incomplete")
-    };
-    column.check("own log: get_entries of 10,000, ms", median_ms(ENTRIES / SPAN, range).await?, Below(1.0));
+    let entry = async |number| read_entry(log, 1 + pick(number, ENTRIES)).await;
+    column.check("own log: entry, cached, µs", median_ms(1000, entry).await? * 1e3, Below(1000.0));
 
     // A single call is quicker than reading the clock.
     let thousand = async |_| require((0..1000).all(|_| black_box(log).last_index() == ENTRIES), "wrong last index");
@@ -77,10 +87,68 @@ async fn methods(log: &dyn LogStore, column: &mut Column<'_>) -> Result<()> {
         log.persist_entries(batch(log.last_index() + 1)).await?;
         flushes.push(median_ms(1, async |_| Ok(log.flush().await?)).await?);
     }
-    column.add("own log: flush of 100, ms", Spread::of(flushes).unwrap_or_default().median);
+    column.add("own log: flush of 100, ms", median(flushes));
 
     column.check("own log: reset, ms", median_ms(1, async |_| Ok(log.reset().await?)).await?, Below(1000.0));
     require(log.last_index() == 0, "entries remain after a reset")
+}
+
+/// Fills the log, and reads each span once, directly after writing it.
+async fn recent_reads(log: &dyn LogStore, column: &mut Column<'_>) -> Result<()> {
+    let mut times = Vec::new();
+    for first in (1..=ENTRIES).step_by(SPAN as usize) {
+        for index in (first..first + SPAN).step_by(BATCH as usize) {
+            log.persist_entries(batch(index)).await?;
+        }
+        log.flush().await?;
+        times.push(time_ms(read_span(log, first)).await?);
+    }
+    column.check("own log: get_entries of 10,000, recent, ms", median(times), Below(1.0));
+    Ok(())
+}
+
+/// Reads only the four oldest spans, because the file log caches its last 16 MiB when it opens. No entry is read twice.
+async fn disk_reads(log: &dyn LogStore, dir: &Path, column: &mut Column<'_>) -> Result<()> {
+    let mut times = Vec::new();
+    for index in (1..SPAN).step_by(900) {
+        evict(dir)?;
+        times.push(time_ms(read_entry(log, index)).await?);
+    }
+    column.check("own log: entry, from disk, µs", median(times) * 1e3, Below(1000.0));
+
+    let mut times = Vec::new();
+    for span in 1..4 {
+        evict(dir)?;
+        times.push(time_ms(read_span(log, span * SPAN + 1)).await?);
+    }
+    column.check("own log: get_entries of 10,000, from disk, ms", median(times), Below(1.0));
+    Ok(())
+}
+
+/// Removes the files below `path` from the page cache.
+fn evict(path: &Path) -> io::Result<()> {
+    if path.is_dir() {
+        return std::fs::read_dir(path)?.try_for_each(|entry| evict(&entry?.path()));
+    }
+    let file = match File::open(path) {
+        // The log deletes obsolete files in the background.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        opened => opened?,
+    };
+    // Dirty pages would stay.
+    file.sync_data()?;
+    #[cfg(target_os = "linux")]
+    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
+    Ok(())
+}
+
+async fn read_entry(log: &dyn LogStore, index: u64) -> Result<()> {
+    require(log.entry(index).await?.is_some(), "an entry is missing")
+}
+
+async fn read_span(log: &dyn LogStore, first: u64) -> Result<()> {
+    let last = first + SPAN - 1;
+    require(log.get_entries(first..=last).await?.len() as u64 == SPAN, "a range is incomplete")
 }
 
 fn batch(first: u64) -> Vec<Entry> {
@@ -90,11 +158,19 @@ fn batch(first: u64) -> Vec<Entry> {
 async fn median_ms(calls: u64, call: impl AsyncFn(u64) -> Result<()>) -> Result<f64> {
     let mut times = Vec::new();
     for number in 0..calls {
-        let started = Instant::now();
-        call(number).await?;
-        times.push(started.elapsed().as_secs_f64() * 1e3);
+        times.push(time_ms(call(number)).await?);
     }
-    Ok(Spread::of(times).unwrap_or_default().median)
+    Ok(median(times))
+}
+
+async fn time_ms(call: impl Future<Output = Result<()>>) -> Result<f64> {
+    let started = Instant::now();
+    call.await?;
+    Ok(started.elapsed().as_secs_f64() * 1e3)
+}
+
+fn median(times: Vec<f64>) -> f64 {
+    Spread::of(times).unwrap_or_default().median
 }
 
 fn require(condition: bool, otherwise: &str) -> Result<()> {

@@ -6,10 +6,11 @@ const ROWS: [&str; 2] = ["put, µs of CPU", "linearizable get, µs of CPU"];
 const PANEL_WIDTH: usize = 380;
 const BAR_WIDTH_MAX: f64 = 230.0;
 
-pub(super) fn svg(results: &Results) -> String {
+/// Draws the rows whose names start with `prefix`.
+pub(super) fn svg(results: &Results, prefix: &str) -> String {
     let (mut shapes, mut height) = (String::new(), 0);
     for (x, name) in (100..).step_by(PANEL_WIDTH).zip(ROWS) {
-        let medians = results.medians(name);
+        let medians = results.medians(&format!("{prefix}{name}"));
         let largest = medians.iter().map(|(_, median)| *median).fold(f64::MIN_POSITIVE, f64::max);
         shapes += &format!("<text x='{x}' y='24' font-weight='bold'>{name}</text>\n");
         for (y, (system, median)) in (52..).step_by(26).zip(medians) {

@@ -20,7 +20,7 @@ pub(super) async fn measure(mut servers: Servers, sizes: &Sizes, column: &mut Co
 
     client.fill(WAITING..WAITING + sizes.jobs, JOB_BYTES).await?;
     client.delete(0..sizes.jobs).await?;
-    client.compact().await?;
+    client.clone().compact(client.revision().await?).await?;
     wait_until_idle(&servers.nodes).await?;
     let used = head_cpu_us(&servers, sizes, sizes.jobs).await?;
     column.add("head of a used queue, µs of CPU", used);
@@ -30,6 +30,6 @@ pub(super) async fn measure(mut servers: Servers, sizes: &Sizes, column: &mut Co
 
 async fn head_cpu_us(servers: &Servers, sizes: &Sizes, head: u64) -> Result<f64> {
     let client = EtcdClient::connect(servers).await?;
-    let read = move |_| client.clone().page(0, 1, head..head + WAITING);
+    let read = move |_| client.clone().page(0, 1, head, WAITING);
     Ok(Measured::reads(&servers.nodes, sizes, |until| repeat(1, until, read.clone())).await?.cpu_us)
 }

@@ -10,65 +10,122 @@ use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
 
 use super::client::EtcdClient;
+use super::data::Data;
 use super::results::{Column, Ratio};
-use super::{BACKGROUND_TIMEOUT, CLIENTS, Measured, Sizes, VALUE_BYTES, wait_until_idle};
-use crate::repeat::{Until, pick, repeat};
+use super::steady_puts::{self, Retained};
+use super::system::Kind;
+use super::{BACKGROUND_TIMEOUT, CLIENTS, Measured, PAGE_KEYS, Sizes, VALUE_BYTES, wait_until_idle};
+use crate::repeat::{Completed, Until, pick, repeat};
 use crate::report::mib;
 
-const PAGE_KEYS: u64 = 500;
+/// Their 2 KiB values exceed the 16 MiB of recent events that a node buffers for watches.
+const TRANSACTIONS: u64 = 10_000;
+const EVENTS_PER_WATCH: u64 = 10_000;
 /// 200 puts per second.
 const PUT_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Each step connects again, in case the previous one has caused an election.
-pub(super) async fn measure(mut servers: Servers, sizes: &Sizes, column: &mut Column<'_>) -> Result<()> {
+pub(super) async fn measure(
+    mut servers: Servers,
+    kind: Kind,
+    data: Data,
+    sizes: &Sizes,
+    column: &mut Column<'_>,
+) -> Result<()> {
     let started = Instant::now();
-    EtcdClient::connect(&servers).await?.fill(0..sizes.keys, VALUE_BYTES).await?;
-    column.add("loading, keys/s", sizes.keys as f64 / started.elapsed().as_secs_f64());
-    wait_until_idle(&servers.nodes).await?;
-    footprint(&servers.nodes, "after loading", column)?;
-    reads(&servers, sizes, column).await?;
-    writes(&servers, sizes, column).await?;
-    background_work(&servers, sizes, column).await?;
+    EtcdClient::connect(&servers).await?.fill(0..data.keys, VALUE_BYTES).await?;
+    column.add("loading in key order, keys/s", data.keys as f64 / started.elapsed().as_secs_f64());
+    // The puts come first, because a store is at its smallest and quickest directly after loading.
+    let (puts, retained) = steady_puts::measure(&servers, kind, data, sizes.puts(data), column).await?;
+    puts.record("put", column);
+    footprint(&servers.nodes, "after the puts", column)?;
+    gets(&servers, data, &retained, sizes, column).await?;
+    pages(&servers, data, sizes, column).await?;
+    transactions(&servers, data, &retained, column).await?;
+    watches(&servers, &retained, sizes, column).await?;
+    background_work(&servers, data, sizes, column).await?;
     servers.nodes.check()?;
     footprint(&servers.nodes, "at the end", column)
 }
 
-async fn reads(servers: &Servers, sizes: &Sizes, column: &mut Column<'_>) -> Result<()> {
-    let (client, keys) = (EtcdClient::connect(servers).await?, sizes.keys);
-    let get = move |number| client.clone().get(pick(number, keys));
+async fn gets(
+    servers: &Servers,
+    data: Data,
+    retained: &Retained,
+    sizes: &Sizes,
+    column: &mut Column<'_>,
+) -> Result<()> {
+    let client = EtcdClient::connect(servers).await?;
+    let get = move |_| client.clone().get(data, data.random_key(), None);
     let gets = Measured::reads(&servers.nodes, sizes, |until| repeat(CLIENTS, until, get.clone())).await?;
-    add(column, "linearizable get", &gets);
+    gets.record("linearizable get", column);
 
+    // Only keys that have changed since the revision are read from the history.
     let client = EtcdClient::connect(servers).await?;
-    let page = move |_| client.clone().page(0, PAGE_KEYS, 0..keys);
-    let pages = Measured::reads(&servers.nodes, sizes, |until| repeat(1, until, page.clone())).await?;
-    column.compare("first page of 500 with a count, ms of CPU", pages.cpu_us / 1e3, Ratio::EtcdToOurs);
+    let puts = retained.puts.clone();
+    let revision = retained.compacted;
+    let get = move |_| client.clone().get(data, data.key_of_put(fastrand::u64(puts.clone())), Some(revision));
+    let gets = Measured::reads(&servers.nodes, sizes, |until| repeat(CLIENTS, until, get.clone())).await?;
+    gets.record("get at a past revision", column);
     Ok(())
 }
 
-async fn writes(servers: &Servers, sizes: &Sizes, column: &mut Column<'_>) -> Result<()> {
-    let (client, &Sizes { keys, puts, .. }) = (EtcdClient::connect(servers).await?, sizes);
-    let put = move |number| client.clone().put(pick(number, keys), keys + number);
-    add(column, "put", &Measured::writes(&servers.nodes, repeat(CLIENTS, Until::Count(puts), put)).await?);
-
+/// Every page has a new range and follows the creation of a key, so no earlier count answers it.
+async fn pages(servers: &Servers, data: Data, sizes: &Sizes, column: &mut Column<'_>) -> Result<()> {
     let client = EtcdClient::connect(servers).await?;
-    let update = move |number| client.clone().update(pick(puts + number, keys), keys + puts + number);
-    let updates = repeat(CLIENTS, Until::Count(puts.div_ceil(5)), update);
-    add(column, "2 KiB transaction", &Measured::writes(&servers.nodes, updates).await?);
+    let run = async {
+        let started = Instant::now();
+        let mut inserted = Vec::new();
+        for pass in (0..u64::MAX).take_while(|pass| *pass == 0 || started.elapsed() < sizes.read_time()) {
+            for from in data.page_starts(pass) {
+                let place = data.random_key();
+                client.insert_after(place, inserted.len()).await?;
+                inserted.push(place);
+                let count = data.keys - from + inserted.iter().filter(|place| **place >= from).count() as u64;
+                client.clone().page(from, PAGE_KEYS.into(), from, count).await?;
+            }
+        }
+        Ok(inserted.len() as u64)
+    };
+    let pages = Measured::of(&servers.nodes, Completed::timed(run)).await?;
+    column.compare("put and page of 500 with a count, ms of CPU", pages.cpu_us / 1e3, Ratio::EtcdToOurs);
     Ok(())
 }
 
-fn add(column: &mut Column<'_>, request: &str, measured: &Measured) {
-    column.add(&format!("{request}, requests/s"), measured.per_second);
-    column.compare(&format!("{request}, µs of CPU"), measured.cpu_us, Ratio::EtcdToOurs);
+async fn transactions(servers: &Servers, data: Data, retained: &Retained, column: &mut Column<'_>) -> Result<()> {
+    let client = EtcdClient::connect(servers).await?;
+    let first = retained.puts.end;
+    let update = move |number| client.clone().update(data.key_of_put(first + number), data.keys + number);
+    let updates = Measured::writes(&servers.nodes, repeat(CLIENTS, Until::Count(TRANSACTIONS), update)).await?;
+    updates.record("2 KiB transaction without compaction", column);
+    Ok(())
 }
 
-async fn background_work(servers: &Servers, sizes: &Sizes, column: &mut Column<'_>) -> Result<()> {
-    let window = Duration::from_secs_f64(3.0 * sizes.seconds);
+/// Runs after the transactions have displaced the puts from the buffer of recent events, so these come from the store.
+async fn watches(servers: &Servers, retained: &Retained, sizes: &Sizes, column: &mut Column<'_>) -> Result<()> {
     let client = EtcdClient::connect(servers).await?;
-    let (compacted, puts) =
-        tokio::join!(timeout(BACKGROUND_TIMEOUT, client.compact()), put_p99_ms(&client, sizes.keys, sleep(window)));
-    compacted.map_err(|_| "the compaction timed out")??;
+    let oldest = retained.compacted + 1;
+    let revisions = retained.puts.end - retained.puts.start;
+    let events = revisions.min(EVENTS_PER_WATCH);
+    let watch = move |number| {
+        let start = oldest + pick(number, revisions - events + 1).cast_signed();
+        client.clone().watch(start..start + events.cast_signed())
+    };
+    let watches = Measured::of(&servers.nodes, repeat(1, Until::Elapsed(sizes.read_time()), watch)).await?;
+    column.compare(
+        "watch from a past revision, µs of CPU per event",
+        watches.cpu_us / events as f64,
+        Ratio::EtcdToOurs,
+    );
+    Ok(())
+}
+
+async fn background_work(servers: &Servers, data: Data, sizes: &Sizes, column: &mut Column<'_>) -> Result<()> {
+    let window = 3 * sizes.read_time();
+    let client = EtcdClient::connect(servers).await?;
+    let revision = client.revision().await?;
+    let (compacted, puts) = tokio::join!(client.clone().compact(revision), put_p99_ms(&client, data, sleep(window)));
+    compacted?;
     column.compare("p99 of 200 puts/s after a compaction, ms", puts?.0, Ratio::OursToEtcd);
     wait_until_idle(&servers.nodes).await?;
 
@@ -79,8 +136,8 @@ async fn background_work(servers: &Servers, sizes: &Sizes, column: &mut Column<'
         sleep(window.saturating_sub(took)).await;
         (bytes, took)
     };
-    let (p99, (bytes, took)) = put_p99_ms(&client, sizes.keys, download).await?;
-    if bytes.map_err(|_| "the snapshot timed out")?? < sizes.keys * VALUE_BYTES as u64 {
+    let (p99, (bytes, took)) = put_p99_ms(&client, data, download).await?;
+    if bytes.map_err(|_| "the snapshot timed out")?? < data.keys * VALUE_BYTES as u64 {
         return Err("the snapshot is smaller than the values in the store".into());
     }
     column.compare("p99 of 200 puts/s during a snapshot, ms", p99, Ratio::OursToEtcd);
@@ -89,15 +146,13 @@ async fn background_work(servers: &Servers, sizes: &Sizes, column: &mut Column<'
 }
 
 /// Writes until `work` completes, and also returns its output. A put does not wait for earlier ones, so a stall counts in full.
-async fn put_p99_ms<T>(client: &EtcdClient, keys: u64, work: impl Future<Output = T>) -> Result<(f64, T)> {
+async fn put_p99_ms<T>(client: &EtcdClient, data: Data, work: impl Future<Output = T>) -> Result<(f64, T)> {
     let (mut work, mut ticks, mut puts) = (std::pin::pin!(work), interval(PUT_INTERVAL), JoinSet::new());
     let output = loop {
         tokio::select! {
             biased;
             due = ticks.tick() => {
-                // Counts down, so that the keys and values differ from those of the earlier writes.
-                let number = u64::MAX - puts.len() as u64;
-                let put = client.clone().put(pick(number, keys), number);
+                let put = client.clone().put(data, fastrand::u64(..));
                 puts.spawn(async move { put.await.map(|()| due.elapsed()) });
             }
             output = &mut work => break output,

@@ -43,6 +43,7 @@ pub(super) struct Column<'a> {
     rows: &'a mut Vec<Row>,
     system: String,
     round: u32,
+    prefix: String,
 }
 
 impl Results {
@@ -56,7 +57,7 @@ impl Results {
     }
 
     pub(super) fn column(&mut self, system: String, round: u32) -> Column<'_> {
-        Column { rows: &mut self.rows, system, round }
+        Column { rows: &mut self.rows, system, round, prefix: String::new() }
     }
 
     pub(super) fn table(&self) -> String {
@@ -91,6 +92,11 @@ impl Results {
 }
 
 impl Column<'_> {
+    /// Starts the name of every row with `prefix`.
+    pub(super) fn with_prefix(self, prefix: String) -> Self {
+        Self { prefix, ..self }
+    }
+
     pub(super) fn add(&mut self, name: &str, figure: f64) {
         self.record(name, figure);
     }
@@ -104,9 +110,10 @@ impl Column<'_> {
     }
 
     fn record(&mut self, name: &str, figure: f64) -> &mut Row {
-        eprintln!("    {name:<50} {:>10}", rounded(figure));
+        eprintln!("    {name:<60} {:>10}", rounded(figure));
+        let name = format!("{}{name}", self.prefix);
         let position = self.rows.iter().position(|row| row.name == name).unwrap_or_else(|| {
-            self.rows.push(Row { name: name.to_owned(), ..Row::default() });
+            self.rows.push(Row { name, ..Row::default() });
             self.rows.len() - 1
         });
         let row = &mut self.rows[position];

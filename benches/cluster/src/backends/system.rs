@@ -33,26 +33,29 @@ impl System {
     }
 
     /// Starts three nodes that serve the etcd API, and therefore keep history.
-    pub(super) async fn servers(&self, dir: &Path) -> Result<Servers> {
+    pub(super) async fn servers(&self, dir: &Path, cache_mib: u32) -> Result<Servers> {
         match self.kind {
             Kind::Etcd => Servers::of_etcd(&self.program, dir).await,
-            _ => Servers::of_d_engine_with(&self.settings(), &self.program, dir).await,
+            _ => Servers::of_d_engine_with(&self.settings(cache_mib), &self.program, dir).await,
         }
     }
 
     /// Starts three nodes without history.
-    pub(super) async fn processes(&self, dir: &Path) -> Result<Processes> {
-        Processes::start(&self.program, dir, 3, &self.settings().each_ref().map(String::as_str)).await
+    pub(super) async fn processes(&self, dir: &Path, cache_mib: u32) -> Result<Processes> {
+        Processes::start(&self.program, dir, 3, &self.settings(cache_mib).each_ref().map(String::as_str)).await
     }
 
-    fn settings(&self) -> [String; 4] {
+    fn settings(&self, cache_mib: u32) -> [String; 6] {
         [
             format!("storage.engine={}", name(&self.kind)),
+            format!("storage.cache_bytes={}", u64::from(cache_mib) << 20),
             format!("cluster.allow_unsafe_voters={}", self.kind == Kind::Mem),
             // A long pause should appear in the figures instead of ending the run.
-            "limits.request_timeout_ms=60000".to_owned(),
+            "limits.request_timeout_ms=600000".to_owned(),
             // The daily scrub first runs after a minute, and would be charged to whichever request is being measured then.
             "repair.scrub_interval_ms=0".to_owned(),
+            // So would the hourly consistency check.
+            "repair.check_interval_ms=0".to_owned(),
         ]
     }
 }
