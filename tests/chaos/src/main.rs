@@ -31,6 +31,7 @@ mod report;
 mod rotation;
 mod schedule;
 mod security;
+mod tmpfs;
 mod upgrade;
 mod upkeep;
 mod versions;

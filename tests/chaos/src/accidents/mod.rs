@@ -19,7 +19,6 @@ mod setup;
 mod shim;
 mod site;
 mod summary;
-mod tmpfs;
 mod trial;
 
 use std::io;
@@ -30,6 +29,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 
+use crate::tmpfs;
 use plan::Trial;
 use rig::Rig;
 use summary::Summary;

@@ -15,15 +15,15 @@ const SIZE: u64 = 1 << 30;
 const FREE_WHEN_FULL: u64 = 16 << 10;
 
 /// Unmounted when dropped.
-pub(super) struct Tmpfs(PathBuf);
+pub(crate) struct Tmpfs(PathBuf);
 
 impl Tmpfs {
-    pub(super) fn mount(path: PathBuf) -> io::Result<Self> {
+    pub(crate) fn mount(path: PathBuf) -> io::Result<Self> {
         run(Command::new("mount").args(["-t", "tmpfs", "-o", &format!("size={SIZE}"), "disk"]).arg(&path))?;
         Ok(Self(path))
     }
 
-    pub(super) fn shrink(&self) -> io::Result<()> {
+    pub(crate) fn shrink(&self) -> io::Result<()> {
         let shrink = || {
             let space = rustix::fs::statvfs(&self.0)?;
             self.resize((space.f_blocks - space.f_bfree) * space.f_frsize + FREE_WHEN_FULL)
@@ -32,11 +32,11 @@ impl Tmpfs {
         (0..20).fold(shrink(), |shrunk, _| shrunk.or_else(|_| shrink()))
     }
 
-    pub(super) fn grow(&self) -> io::Result<()> {
+    pub(crate) fn grow(&self) -> io::Result<()> {
         self.resize(SIZE)
     }
 
-    pub(super) fn resize(&self, bytes: u64) -> io::Result<()> {
+    pub(crate) fn resize(&self, bytes: u64) -> io::Result<()> {
         // A user namespace rejects the owner options that `mount` would otherwise pass again.
         let options = ["--options-mode", "ignore", "-o", &format!("remount,size={bytes}")];
         run(Command::new("mount").args(options).arg(&self.0))
@@ -51,7 +51,7 @@ impl Drop for Tmpfs {
 }
 
 /// Restarts this program in a mount namespace of its own, which requires no privileges. Succeeds if it is already in one.
-pub(super) fn enter_namespace() -> io::Result<()> {
+pub(crate) fn enter_namespace() -> io::Result<()> {
     if env::var_os(INSIDE).is_some() {
         return Ok(());
     }
