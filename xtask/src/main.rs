@@ -271,7 +271,7 @@ fn chaos(program: &str, arguments: &[String]) -> Result<(), Failed> {
     if arguments.iter().any(|argument| argument == "--backup") {
         build.arg("--features=d-engine-cli/backup");
     }
-    if arguments.iter().any(|argument| argument.split(['=', ',']).any(|word| word == "rocksdb")) {
+    if arguments.iter().any(|argument| argument.split(['=', ',', '+']).any(|word| word == "rocksdb")) {
         build.arg("--features=d-engine-cli/rocksdb").envs(libclang::environment());
     }
     run("cargo build", build.stdin(Stdio::null()))?;
