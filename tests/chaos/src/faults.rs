@@ -261,7 +261,7 @@ impl Cluster {
         self.ask_until_done(Operation::Promote { node }).await
     }
 
-    fn replacement(&self, node: Id) -> Operation {
+    pub(crate) fn replacement(&self, node: Id) -> Operation {
         Operation::Replace { old: node, node, address: self.nodes.processes.advertised(node).to_owned(), promote: true }
     }
 

@@ -5,6 +5,7 @@
 //! and all replicas must hold the same state. With `--etcd` the clients and their checks are those of the module `etcd`.
 //! With `--degraded` the faults include slow and empty nodes, and the cluster must stay available during each one.
 //! With `--memory-mib` the nodes have a memory limit, and the clients are those of the module `bulk`.
+//! With `--large` they hold more data than that limit, and the phases of the module `large` replace the rounds.
 //! With `--app` the nodes run a typed application, and the clients are those of the module `app`.
 //! With `--damage` and `--corruptions` the faults are those of the module `damage`; in all other runs, any alarm or repair is false.
 //! With `--backup` points of each round are restored by the module `backup`.
@@ -21,6 +22,7 @@ mod degraded;
 mod etcd;
 mod faults;
 mod forbidden;
+mod large;
 mod load;
 mod native;
 mod network;
@@ -137,9 +139,12 @@ struct Arguments {
     /// The time within which they must make progress
     #[arg(long, value_name = "SECONDS", default_value_t = 30, requires = "degraded")]
     progress_within: u64,
-    /// Limits the memory of each node, and keeps the store at its quota with bulk writes and deletes; no node may abort
+    /// Limits the memory of each node, and keeps the store at its quota with bulk writes and deletes; no node may abort.
+    /// With --large, it only sets the limit
     #[arg(long, value_name = "MIB", conflicts_with_all = ["upgrade_from", "etcd", "secure", "degraded", "sabotage"])]
     memory_mib: Option<u64>,
+    #[command(flatten)]
+    large: large::Large,
     /// Prints one JSON object instead of the table
     #[arg(long)]
     json: bool,
@@ -184,6 +189,9 @@ impl Arguments {
         let memory = self.memory_mib.map(|mib| format!(" --memory-mib {mib}")).unwrap_or_default();
         let engine =
             if self.engine.is_empty() { String::new() } else { format!(" --engine {}", self.engine.join(",")) };
+        if self.large.is_selected {
+            return format!("cargo xtask chaos --seed {seed} {}{memory}{engine}", self.large.flags());
+        }
         if let Some(count) = self.corruptions {
             return format!("cargo xtask chaos --seed {seed} --corruptions {count}{engine}");
         }
@@ -227,6 +235,12 @@ async fn main() -> ExitCode {
     }
     if let Err(why) = arguments.check() {
         eprintln!("error: {why}");
+        return ExitCode::FAILURE;
+    }
+    if arguments.large.is_selected
+        && let Err(error) = tmpfs::enter_namespace()
+    {
+        eprintln!("error: --large requires a mount namespace for its disks: {error}");
         return ExitCode::FAILURE;
     }
     let directory = match tempfile::Builder::new().prefix("d-engine-chaos-").tempdir() {
@@ -298,6 +312,10 @@ fn run_accidents(arguments: &Arguments) -> ExitCode {
 
 async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Result<(), String> {
     let program = arguments.program().map_err(|error| error.to_string())?;
+    if arguments.large.is_selected {
+        let engine = arguments.engine.first().map(String::as_str);
+        return arguments.large.run(&program, engine, arguments.memory_mib, directory, report).await;
+    }
     if let Some(count) = arguments.corruptions {
         let trials = Trials { program: &program, engines: &arguments.engine, directory };
         trials.run(count, arguments.parallel.get(), report).await;

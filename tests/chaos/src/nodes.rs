@@ -142,6 +142,12 @@ impl Nodes {
         self.settings.extend(SNAPSHOTS_FOR_ALL);
     }
 
+    /// Leaves all settings except these at their defaults.
+    pub(crate) fn replace_settings(&mut self, settings: &[&'static str]) {
+        self.settings = settings.to_vec();
+        self.upkeep.clear();
+    }
+
     /// Lets every node serve the etcd API from its next start on.
     pub(crate) fn serve_etcd(&mut self) -> Result<(), String> {
         let addresses = free_ports(self.proxies.len())?.into_iter().map(|port| format!("{LOOPBACK_IP}:{port}"));
@@ -281,13 +287,17 @@ impl Nodes {
             .count()
     }
 
-    /// Lines of the logs that report a panic or a failed allocation.
+    /// Lines of the logs that report a panic, a failed allocation or another abort.
     pub(crate) fn panics(&self) -> Vec<String> {
         let mut found = Vec::new();
         for id in self.ids() {
             let log = fs::read(self.processes.log(id)).unwrap_or_default();
             let text = String::from_utf8_lossy(&log);
-            let is_fatal = |line: &&str| line.contains("panicked at") || line.starts_with("memory allocation of");
+            let is_fatal = |line: &&str| {
+                line.contains("panicked at")
+                    || line.starts_with("memory allocation of")
+                    || line.starts_with("fatal runtime error")
+            };
             found.extend(text.lines().filter(is_fatal).map(|line| format!("node {id}: {line}")));
         }
         found

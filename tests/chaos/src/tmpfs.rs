@@ -23,11 +23,13 @@ impl Tmpfs {
         Ok(Self(path))
     }
 
+    pub(crate) fn used_bytes(&self) -> io::Result<u64> {
+        let space = rustix::fs::statvfs(&self.0)?;
+        Ok((space.f_blocks - space.f_bfree) * space.f_frsize)
+    }
+
     pub(crate) fn shrink(&self) -> io::Result<()> {
-        let shrink = || {
-            let space = rustix::fs::statvfs(&self.0)?;
-            self.resize((space.f_blocks - space.f_bfree) * space.f_frsize + FREE_WHEN_FULL)
-        };
+        let shrink = || self.resize(self.used_bytes()? + FREE_WHEN_FULL);
         // The kernel refuses if the node has written more in between.
         (0..20).fold(shrink(), |shrunk, _| shrunk.or_else(|_| shrink()))
     }
