@@ -398,6 +398,16 @@ pub trait StateMachine: Send + Sync + 'static {
         Ok(None)
     }
 
+    /// Sets the result of `last_applied`. The node calls this after each `apply` that has not advanced it.
+    #[doc(hidden)]
+    fn update_last_applied(&self, _last_applied: LogId) {}
+
+    /// Stores `last_applied`, so that a restart does not apply the commands again. The node calls this after `update_last_applied`.
+    #[doc(hidden)]
+    fn persist_last_applied(&self, _last_applied: LogId) -> Result<(), Error> {
+        Ok(())
+    }
+
     // The node calls none of the following. Released programs implement or call them.
 
     #[doc(hidden)]
@@ -414,14 +424,6 @@ pub trait StateMachine: Send + Sync + 'static {
     fn entry_term(&self, entry_id: u64) -> Option<u64> {
         let last = self.last_applied();
         (last.index == entry_id && entry_id != 0).then_some(last.term)
-    }
-
-    #[doc(hidden)]
-    fn update_last_applied(&self, _last_applied: LogId) {}
-
-    #[doc(hidden)]
-    fn persist_last_applied(&self, _last_applied: LogId) -> Result<(), Error> {
-        Ok(())
     }
 
     #[doc(hidden)]
