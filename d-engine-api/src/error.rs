@@ -28,7 +28,8 @@ pub enum ClientError {
     Busy,
     /// The outcome of the write is unknown: it may have been applied, may be applied later, or may never be applied.
     #[error(
-        "the outcome is unknown: the request may or may not have been applied; check the current state before retrying"
+        "the outcome is unknown: the request may have been applied, or may be applied later; retry only if applying it \
+         twice is harmless"
     )]
     Unknown,
     /// The request is invalid or not allowed, so retrying it unchanged will not help.
@@ -361,7 +362,7 @@ mod tests {
             (ClientError::NotLeader { leader: Some(hint) }, "send the request to node 2 at b:2"),
             (ClientError::NotLeader { leader: None }, "retry after the election"),
             (ClientError::Busy, "retry later"),
-            (ClientError::Unknown, "check the current state before retrying"),
+            (ClientError::Unknown, "retry only if applying it twice is harmless"),
             (Reason::EmptyKey.into(), "at least one byte"),
             (ClientError::unavailable("no route"), "no route"),
             (ClientError::ShuttingDown, "use another node"),

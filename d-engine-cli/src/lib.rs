@@ -63,8 +63,8 @@ Exit codes:
      could not start, or has failed
   2  invalid flags, configuration or input
   3  the key or lease does not exist, or does not have the expected value; for `txn`: the `else` branch ran
-  4  the write may or may not have been applied; read the key before retrying. For `import`, `member` and `bench`: the command may
-     have made only some of its changes
+  4  the write may have been applied, or may be applied later; retry only if applying it twice is harmless. For `import`,
+     `member` and `bench`: the command may have made only some of its changes
   5  the command succeeded, but writing to standard output failed, for example because the disk is full
   101  an internal error; the outcome is unknown
 `lock` and `elect` exit with the exit code of the command that they run; see `d-engine help lock`. `watch` exits with 126 or 127 if it
