@@ -3,7 +3,8 @@
 use d_engine_core::{BackendOptions, Result};
 use rocksdb::statistics::StatsLevel;
 use rocksdb::{
-    BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, InfoLogger, LogLevel, Options, ReadOptions,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, InfoLogger, LogLevel,
+    LruCacheOptions, Options, ReadOptions,
 };
 
 use crate::tuning;
@@ -15,6 +16,11 @@ pub(crate) const WRITE_BUFFER: usize = 32 << 20;
 const LOG_CACHE: usize = 16 << 20;
 /// The same for data, unless [`RocksKvOptions`] say otherwise.
 const DATA_CACHE: usize = 256 << 20;
+/// The minimum size of a shard of the data's cache. A block that exceeds its shard is never cached, and the files of versions up to 0.3.3
+/// keep their whole filter in one block of several MiB.
+const CACHE_SHARD_BYTES_MIN: usize = 64 << 20;
+/// RocksDB's own maximum when it chooses the number of shards.
+const CACHE_SHARDS_MAX: usize = 64;
 
 /// Files that are open at a time; the usual limit of a process is 1,024.
 const OPEN_FILES_MAX: i32 = 256;
@@ -86,7 +92,10 @@ pub(crate) fn data(cache_bytes: usize, given: &BackendOptions) -> Result<Options
     let mut table = BlockBasedOptions::default();
     table.set_block_size(8 << 10);
     table.set_bloom_filter(10.0, false);
-    table.set_block_cache(&Cache::new_lru_cache(cache_bytes));
+    // With partitions, a cache miss reads 4 KiB of a filter or an index instead of all of it.
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    table.set_partition_filters(true);
+    table.set_block_cache(&data_cache(cache_bytes));
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     options.set_block_based_table_factory(&table);
@@ -95,6 +104,14 @@ pub(crate) fn data(cache_bytes: usize, given: &BackendOptions) -> Result<Options
     // Options that were parsed from a string do not keep the callback of an earlier logger alive.
     options.set_info_logger(logger());
     Ok(options)
+}
+
+fn data_cache(bytes: usize) -> Cache {
+    let shards = (bytes / CACHE_SHARD_BYTES_MIN).clamp(1, CACHE_SHARDS_MAX);
+    let mut options = LruCacheOptions::default();
+    options.set_capacity(bytes);
+    options.set_num_shard_bits(shards.ilog2() as i32);
+    Cache::new_lru_cache_opts(&options)
 }
 
 /// Passes warnings on. RocksDB's own log file would grow without bound, and a failure to write it would go unnoticed.
@@ -116,4 +133,58 @@ pub(crate) fn bounded(from: Option<Vec<u8>>, before: Option<Vec<u8>>) -> ReadOpt
         options.set_iterate_upper_bound(before);
     }
     options
+}
+
+#[cfg(test)]
+mod tests {
+    use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
+    use rocksdb::{DB, SstFileWriter};
+
+    use super::*;
+
+    /// The filter of these keys is 750 kB.
+    const KEYS: u64 = 600_000;
+    const GETS: u64 = 100;
+
+    /// The mean number of bytes that a get reads from a table file that was written with `written_with`.
+    fn bytes_per_get(written_with: &Options, cache_bytes: usize) -> u64 {
+        let dir = tempfile::tempdir().unwrap();
+        let table = dir.path().join("table.sst");
+        let mut writer = SstFileWriter::create(written_with);
+        writer.open(&table).unwrap();
+        (0..KEYS).for_each(|key| writer.put(key.to_be_bytes(), "value").unwrap());
+        writer.finish().unwrap();
+
+        let mut options = data(cache_bytes, &BackendOptions::default()).unwrap();
+        options.create_if_missing(true);
+        let db = DB::open(&options, dir.path().join("db")).unwrap();
+        db.ingest_external_file(vec![table]).unwrap();
+
+        set_perf_stats(PerfStatsLevel::EnableCount);
+        let mut counters = PerfContext::default();
+        counters.reset();
+        for key in (0..GETS).map(|get| get * KEYS / GETS) {
+            assert_eq!(db.get(key.to_be_bytes()).unwrap().unwrap(), b"value");
+        }
+        counters.metric(PerfMetric::BlockReadByte) / GETS
+    }
+
+    #[test]
+    fn a_get_reads_little_of_a_filter_that_exceeds_the_cache() {
+        let cache_bytes = 256 << 10;
+        let bytes = bytes_per_get(&data(cache_bytes, &BackendOptions::default()).unwrap(), cache_bytes);
+        assert!((1..32 << 10).contains(&bytes), "{bytes} bytes per get");
+    }
+
+    #[test]
+    fn the_unpartitioned_filter_of_a_released_version_is_cached() {
+        let mut table = BlockBasedOptions::default();
+        table.set_block_size(8 << 10);
+        table.set_bloom_filter(10.0, false);
+        let mut released = common(false);
+        released.set_block_based_table_factory(&table);
+        // By default, RocksDB would divide this cache into shards of 512 KiB.
+        let bytes = bytes_per_get(&released, 4 << 20);
+        assert!((1..32 << 10).contains(&bytes), "{bytes} bytes per get");
+    }
 }
