@@ -282,3 +282,72 @@ async fn rocksdb_of_d2a2840() {
     let gold_digest = "a529fdc40292687238dee292a74876bbcae523eb39ab32a4fa50085032fa3910";
     open_with_facts::<d_engine::rocksdb::RocksDb>("d2a2840", digest, gold_digest).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn files_of_2beae93() {
+    let digest = "e3400d463bc6035bb06345fc3fe33e960061a6cb9dbc87da97537a79bb649625";
+    let gold_digest = "a33ea6572a60c34e2b22c08cb071054df912348508ee78f51f6bd5db1b580406";
+    open_with_facts::<Files>("2beae93", digest, gold_digest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sled_of_2beae93() {
+    let digest = "ae37b65db6b92a1b34563e00adceb6edbd5c911c5153fa410bbb225da2d83db0";
+    let gold_digest = "92f8278412db1b8b46991688f6c1bbe96d2db152066da2d23d41b60f25a96c6f";
+    open_with_facts::<Sled>("2beae93", digest, gold_digest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn redb_of_2beae93() {
+    let digest = "70491a5c4923f0fdd8304b8759ece4ea1c6825ec9089e14f9472ef78cf02be5c";
+    let gold_digest = "3e34ed22d744bc3aeceae0fb9c058205a156ca06098ed1b19cba82d1ae00d927";
+    open_with_facts::<Redb>("2beae93", digest, gold_digest).await;
+}
+
+#[cfg(feature = "rocksdb")]
+#[tokio::test(flavor = "multi_thread")]
+async fn rocksdb_of_2beae93() {
+    let digest = "d34db94a718511e4b4acc43d38333a50601eba947a7dbccdafe4225521e0c1d4";
+    let gold_digest = "d181bb01bfbb4c5563cde375ca153a7e48df96041b992b2c0e9ffec27ad579ec";
+    open_with_facts::<d_engine::rocksdb::RocksDb>("2beae93", digest, gold_digest).await;
+}
+
+#[cfg(feature = "rocksdb")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rocksdb_checkpoint_of_2beae93_opens_and_rebuilds_a_lost_store() {
+    for loses_store in [false, true] {
+        let unpacked = unpack("2beae93/rocksdb-checkpoints.tar.zst");
+        let digest = std::fs::read(unpacked.path().join("digest")).unwrap();
+        let dir = unpacked.path().join("node");
+        if loses_store {
+            std::fs::remove_dir_all(dir.join("kv")).unwrap();
+        }
+        for keeps_checkpoints in [true, false] {
+            let mut config = d_engine::NodeConfig::for_dir(&dir);
+            config.snapshot.checkpoints = keeps_checkpoints;
+            let node = support::ready(Node::builder(config)).await;
+            assert_eq!(eventually(|| node.count(Range::all())).await.count, 41);
+            assert_eq!(eventually(|| node.range_at(Range::key("k10"), 20)).await.records[0].value, "v10");
+            assert_eq!(node.digest().await.unwrap().digest[..], digest);
+            node.shutdown().await.unwrap();
+        }
+    }
+}
+
+#[cfg(feature = "rocksdb")]
+#[test]
+fn rocksdb_keeps_the_options_and_metrics_of_2beae93() {
+    use d_engine::rocksdb::RocksDb;
+    let lists = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released/tests/v0_3_3");
+    let list = |name| std::fs::read_to_string(lists.join(name)).unwrap();
+    let mut options = d_engine_core::BackendOptions::default();
+    for (name, value) in list("rocksdb_options.txt").lines().map(|line| line.split_once('=').unwrap()) {
+        assert!(RocksDb::OPTIONS.iter().any(|option| option.name == name), "{name}");
+        options = options.with(name, value);
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let metrics = RocksDb::open_data(dir.path(), &options).unwrap().store_metrics();
+    for name in list("rocksdb_metrics.txt").lines() {
+        assert!(metrics.iter().any(|metric| metric.name == name), "{name}");
+    }
+}

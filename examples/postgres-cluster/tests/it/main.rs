@@ -4,3 +4,4 @@
 
 mod cluster;
 mod laws;
+mod released;

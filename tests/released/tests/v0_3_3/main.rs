@@ -1,0 +1,15 @@
+//! The interface that commit 2beae93 (version 0.3.3) added to that of 0.3.2. See this crate's README for the rules.
+#![allow(clippy::print_stdout, clippy::unwrap_used, reason = "a test")]
+#![allow(dead_code, reason = "the shared files also serve other programs")]
+
+#[rustfmt::skip]
+mod api;
+mod binary;
+mod configuration;
+mod data;
+mod flags;
+mod observed;
+mod orders;
+mod protocol;
+mod stores;
+mod support;
