@@ -78,7 +78,7 @@ async fn performance_meets_the_published_targets() {
     persist.median_at_most("persisting 10,000 entries, with a flush,", millis(100));
     entry.median_at_most("entry", millis(1));
     // The 1 ms target is for a log in memory, whereas this one copies, decodes and verifies each entry.
-    // The limit catches regressions: it is about twice the figure in docs/performance.md.
+    // The limit catches regressions: it is about twice the figure for a read from disk in docs/performance.md.
     get.median_at_most("get_entries of 10,000", millis(20));
     last.median_at_most("last_index", Duration::from_micros(100));
     purge.median_at_most("purging 10,000", millis(100));
