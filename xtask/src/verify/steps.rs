@@ -490,7 +490,7 @@ pub(super) const STEPS: &[Step] = &[
         Rocksdb,
         "rocksdb-nodes",
         "whole nodes and the binary on RocksDB",
-        Tests(concat!(rocksdb!(), "--test=it -- backends:: checkpoints:: engines:: full_disks:: log:: released_data:: volumes::")),
+        Tests(concat!(rocksdb!(), "--test=it -- backends:: checkpoints:: engines:: full_disks:: log:: missing_parts:: released_data:: volumes::")),
     ),
     on_rocksdb(Rocksdb, "rocksdb-doctests", "doctests with the RocksDB feature", Tests(concat!(rocksdb!(), "--doc"))),
     on_rocksdb(
@@ -536,6 +536,15 @@ pub(super) const STEPS: &[Step] = &[
         "accidents-engines",
         "the sample of operating accidents on RocksDB with and without checkpoints, redb and sled",
         Programs(&["chaos --json --accidents=sample --engine=rocksdb,rocksdb+checkpoints,redb,sled"]),
+    ),
+    on_rocksdb(
+        Soak,
+        "missing-parts",
+        "no subset of a data directory's stores and markers goes missing unnoticed, on any backend",
+        Tests(concat!(
+            rocksdb!(),
+            "--config=env.MISSING_PARTS='all' --config=env.PROPTEST_RNG_SEED='{1+1r}' --test=it -- missing_parts::"
+        )),
     ),
     on_rocksdb(
         Soak,

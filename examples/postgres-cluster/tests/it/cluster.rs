@@ -138,3 +138,29 @@ async fn backups_restores_and_recoveries_leave_a_running_cluster_alone() {
     assert_eq!(client.count(Range::prefix("")).await.unwrap().count, 2);
     run(&format!("verify --endpoints {}", cluster.address(1)));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_is_salvaged_when_its_server_is_gone() {
+    let gone = Server::start().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let start = async |server: &Server, name: &str| {
+        let mut config = d_engine::NodeConfig::for_dir(dir.path().join(name));
+        config.storage.options.set("url", server.url());
+        let node = d_engine::Node::builder(config).backend::<postgres_cluster::Postgres>().start().await.unwrap();
+        node.wait_ready(Duration::from_secs(60)).await.unwrap();
+        node
+    };
+    let node = start(&gone, "node").await;
+    node.put("key", "x").await.unwrap();
+    node.snapshot().await.unwrap();
+    node.shutdown().await.unwrap();
+    gone.crash().unwrap();
+
+    run(&gone, dir.path(), "snapshot save --dir node archive");
+    let new = Server::start().unwrap();
+    run(&new, dir.path(), "snapshot restore archive --dir restored --node-id 1 --members 1=127.0.0.1:1");
+    run(&new, dir.path(), "recover --force-new-cluster node --yes");
+    for name in ["restored", "node"] {
+        assert!(start(&new, name).await.get("key").await.unwrap().value.is_some(), "{name}");
+    }
+}
