@@ -179,7 +179,8 @@ impl Case {
         let problems = builder(1).check().await;
         let is_incomplete = self.lacks("log") || self.lacks("snapshots") && self.has_snapshot;
         assert_eq!(!problems.is_empty(), is_incomplete && !looks_new, "{self:?}: {problems:?}");
-        let must_refuse = !problems.is_empty() && !(self.repairs && self.setup.size > 1);
+        let can_repair = self.repairs && self.setup.size > 1;
+        let must_refuse = !problems.is_empty() && !can_repair;
         match self.serve(|| builder(1), &keys).await {
             Ok(()) if !must_refuse => keys.push("meanwhile"),
             Err(refusal) if must_refuse => {
