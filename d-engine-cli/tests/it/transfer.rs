@@ -178,3 +178,18 @@ fn a_running_etcd_is_imported_over_tls_only_if_its_certificate_is_trusted() {
     import(&[&file("cacert", "nodes-ca.pem")]).ok();
     assert_eq!(target.run(&["get", "colour"]).ok(), "blue");
 }
+
+#[test]
+fn an_export_keeps_the_permissions_of_the_file_that_it_replaces() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let server = Server::temporary();
+    server.run(&["put", "colour", "blue"]).ok();
+    for mode in [0o600, 0o640, 0o664] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_permissions(PermissionsExt::from_mode(mode)).unwrap();
+        server.run(&["export", "--file", file.path().to_str().unwrap()]).ok();
+        assert!(read_to_string(&file).unwrap().contains("blue"));
+        assert_eq!(file.path().metadata().unwrap().permissions().mode() & 0o777, mode);
+    }
+}

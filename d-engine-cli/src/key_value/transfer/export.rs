@@ -94,7 +94,7 @@ pub(crate) async fn export(arguments: Export) -> Result<(), Failure> {
         }
         Some(path) => {
             let failed = |error: io::Error| Failure::new(format!("cannot write {}: {error}", path.display()));
-            let mut whole = BufWriter::new(beside(path).map_err(failed)?);
+            let mut whole = BufWriter::new(replacement_for(path).map_err(failed)?);
             written.write_all(&connection, range, &mut whole).await?;
             let whole = whole.into_inner().map_err(|error| failed(error.into_error()))?;
             whole.as_file().sync_all().map_err(failed)?;
@@ -116,14 +116,33 @@ pub(crate) async fn export(arguments: Export) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A file that takes its name once it is whole.
-fn beside(path: &Path) -> io::Result<NamedTempFile> {
+/// Creates the temporary file that will replace `path`. It is never more accessible than the file that it replaces.
+fn replacement_for(path: &Path) -> io::Result<NamedTempFile> {
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut builder = tempfile::Builder::new();
-    // As for any new file, the umask takes away from this.
+    builder.prefix(".d-engine-export-");
     #[cfg(unix)]
-    builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o666));
-    builder.prefix(".d-engine-export-").tempfile_in(directory)
+    {
+        use std::os::unix::fs::{MetadataExt as _, PermissionsExt, fchown};
+        match path.metadata() {
+            Ok(old) => {
+                let file = builder.tempfile_in(directory)?;
+                // Only root can keep another owner. The permissions of one group must not pass to another.
+                let owned = fchown(&file, Some(old.uid()), Some(old.gid()));
+                let has_group = owned.or_else(|_| fchown(&file, None, Some(old.gid()))).is_ok();
+                let mode = old.mode() & if has_group { 0o777 } else { 0o707 };
+                // Some file systems have no modes. After any other failure, the file stays private.
+                let _ = file.as_file().set_permissions(PermissionsExt::from_mode(mode));
+                return Ok(file);
+            }
+            // As for any new file, the umask applies.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                builder.permissions(PermissionsExt::from_mode(0o666))
+            }
+            Err(error) => return Err(error),
+        };
+    }
+    builder.tempfile_in(directory)
 }
 
 struct StandardOutput;
