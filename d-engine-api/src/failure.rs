@@ -38,6 +38,8 @@ pub enum FailureKind {
     Other,
     /// The node's store is unavailable, or has reported an error of its own. If the node has stopped, starting it again may help.
     Backend,
+    /// The node's writes are waiting for file descriptors or memory.
+    Shortage,
 }
 
 const NAMES: &[(FailureKind, &str)] = &[
@@ -45,6 +47,7 @@ const NAMES: &[(FailureKind, &str)] = &[
     (FailureKind::ReadOnly, "read_only"),
     (FailureKind::Damaged, "damaged"),
     (FailureKind::Backend, "backend"),
+    (FailureKind::Shortage, "shortage"),
     (FailureKind::Diverged, "diverged"),
     (FailureKind::NotAdmitted, "not_admitted"),
     (FailureKind::Rejoining, "rejoining"),

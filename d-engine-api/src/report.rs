@@ -1,5 +1,7 @@
 //! A node's status, extended with counters and recent events.
 
+mod public;
+
 use super::{
     BackupReport, CheckReport, DigestReport, FailureKind, ListenerStatus, NodeStatus, PartNames, Quota, RepairReport,
     ScrubReport,

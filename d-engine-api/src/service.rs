@@ -212,7 +212,7 @@ pub trait NodeService: Send + Sync + 'static {
     /// # Errors
     /// Why it cannot, in one line.
     fn readiness(&self) -> Result<(), String> {
-        self.status().readiness(0)
+        self.report().into_public().status.readiness(0)
     }
 
     /// The metrics of this process in Prometheus' text format; `None`: nothing collects them.

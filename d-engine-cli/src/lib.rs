@@ -149,6 +149,7 @@ fn command_line() -> clap::Command {
 }
 
 fn execute() -> ExitCode {
+    common::failure::filter_panics();
     common::allocator::configure();
     common::names::use_built_in_lookup();
     if let Err(failure) = common::inline_pem::check() {

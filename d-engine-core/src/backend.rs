@@ -78,7 +78,7 @@ impl BackendOption {
         Self { name, about, is_secret: false }
     }
 
-    /// Hides the value in listings, and in the errors from opening a store.
+    /// Hides the value in listings, errors and the log.
     #[must_use]
     pub const fn secret(self) -> Self {
         Self { is_secret: true, ..self }

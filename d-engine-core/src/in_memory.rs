@@ -2,7 +2,6 @@
 //!
 //! The one place of this crate that opens files: a snapshot is written where the engine says.
 
-use std::any::Any;
 use std::fs::File;
 use std::future::poll_fn;
 use std::io::{self, BufWriter, Seek};
@@ -16,6 +15,7 @@ use bytes::Bytes;
 use d_engine_types::sync::{read_lock, write_lock};
 
 use crate::directory::{create_file, sync_dir};
+use crate::foreign_text::panic_message;
 use crate::snapshot::{BLOCK_LEN_MAX, SnapshotHeader, SnapshotReader, SnapshotWriter, Steady};
 use crate::{
     ApplyResult, ChecksumWriter, DigestView, Entry, Error, LogId, Result, SnapshotChecksum, SnapshotMetadata,
@@ -150,7 +150,7 @@ impl<S: InMemoryState> InMemory<S> {
 
     fn replace(&self, Saved { header, state }: &Saved) -> Result<()> {
         let state = catch_unwind(|| S::restore(state)).map_err(|panic| {
-            Error::backend(format!("the state machine panicked while restoring a snapshot: {}", message(&*panic)))
+            Error::backend(format!("the state machine panicked while restoring a snapshot: {}", panic_message(&*panic)))
         })??;
         let mut replica = self.replica_mut();
         let runs = replica.runs;
@@ -185,16 +185,12 @@ impl<S: InMemoryState> Replica<S> {
 
     fn apply_one(&mut self, entry: &Entry) -> Result<Bytes> {
         catch_unwind(AssertUnwindSafe(|| self.state.apply(&entry.data))).map_err(|panic| {
-            let why = format!("the state machine panicked while applying command {}: {}", entry.id(), message(&*panic));
+            let why =
+                format!("the state machine panicked while applying command {}: {}", entry.id(), panic_message(&*panic));
             self.failure = Some(why.clone());
             Error::backend(why)
         })
     }
-}
-
-fn message(panic: &(dyn Any + Send)) -> &str {
-    let text = panic.downcast_ref::<&str>().copied();
-    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
 }
 
 #[async_trait]

@@ -3,6 +3,8 @@
 use std::io::ErrorKind;
 use std::ops::RangeInclusive;
 
+use crate::foreign_text::excerpt;
+
 /// The result of a storage call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -10,11 +12,13 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 const UNAVAILABLE: ErrorKind = ErrorKind::NotConnected;
 
 /// An error from a storage or state machine call.
+///
+/// `Display` truncates very long text, and hides the values of a backend's secret options.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// An I/O operation failed.
-    #[error("{doing}: {source}")]
+    #[error("{}: {}", excerpt(.doing), excerpt(.source))]
     Io {
         /// The operation and the file that it was working on.
         doing: String,
@@ -23,14 +27,14 @@ pub enum Error {
     },
     /// The device was full before any of the batch was written. Nothing changed, and the call may be retried. The message does
     /// not mention a retry, because that is the caller's decision.
-    #[error("no space left on the device while {doing}; nothing was written")]
+    #[error("no space left on the device while {}; nothing was written", excerpt(.doing))]
     NoSpace {
         /// The operation that failed.
         doing: String,
     },
     /// The system ran out of file descriptors or memory before any of the batch was written. As with [`Error::NoSpace`], nothing
     /// changed and the call may be retried. [`Error::unavailable`] also creates this variant.
-    #[error("{doing}: {source}{}", if .source.kind() == UNAVAILABLE { "" } else { "; nothing was written" })]
+    #[error("{}: {}{}", excerpt(.doing), excerpt(.source), if .source.kind() == UNAVAILABLE { "" } else { "; nothing was written" })]
     Shortage {
         /// The operation that failed.
         doing: String,
@@ -38,7 +42,7 @@ pub enum Error {
         source: std::io::Error,
     },
     /// Data that was durable is corrupt. The store is left unmodified, to preserve the evidence.
-    #[error("damaged data{}: {place}", .indexes.as_ref().map(|r| format!(" in entries {}..={}", r.start(), r.end())).unwrap_or_default())]
+    #[error("damaged data{}: {}", .indexes.as_ref().map(|r| format!(" in entries {}..={}", r.start(), r.end())).unwrap_or_default(), excerpt(.place))]
     Corrupt {
         /// File, offset and what did not match.
         place: String,
@@ -46,7 +50,7 @@ pub enum Error {
         indexes: Option<RangeInclusive<u64>>,
     },
     /// An earlier write or fsync failed. Every later write fails until the store is reopened.
-    #[error("the store must be reopened before it accepts writes, because an earlier write failed: {why}")]
+    #[error("the store must be reopened before it accepts writes, because an earlier write failed: {}", excerpt(.why))]
     Poisoned {
         /// The first failure.
         why: String,
@@ -67,25 +71,25 @@ pub enum Error {
         found: u64,
     },
     /// Another process, or another handle in this process, has the directory open.
-    #[error("{path} is in use by another process; stop that process first")]
+    #[error("{} is in use by another process; stop that process first", excerpt(.path))]
     Locked {
         /// The directory.
         path: String,
     },
     /// This build does not support the format, command or operation.
-    #[error("not supported: {what}")]
+    #[error("not supported: {}", excerpt(.what))]
     Unsupported {
         /// What is not supported, including version numbers where they apply.
         what: String,
     },
     /// The caller violated the contract. Nothing changed.
-    #[error("invalid call: {why}")]
+    #[error("invalid call: {}", excerpt(.why))]
     Invalid {
         /// The rule that was violated.
         why: String,
     },
     /// A backend-specific error.
-    #[error("storage backend: {0}")]
+    #[error("storage backend: {}", excerpt(.0))]
     Backend(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 

@@ -14,6 +14,8 @@ pub mod directory;
 mod entry;
 mod entry_maker;
 mod error;
+#[doc(hidden)]
+pub mod foreign_text;
 mod hard_state;
 mod key_range;
 mod membership;

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use d_engine_core::foreign_text::{hide_secrets, register_secret};
 use d_engine_core::{
     Backend, BackendOption, BackendOptions, Error, KvStore, LogStore, MetaStore, Result, StorageEngine,
 };
@@ -40,16 +41,14 @@ impl AnyBackend {
             keeps_data_in_memory: B::KEEPS_DATA_IN_MEMORY,
             options: B::OPTIONS,
             open_log: |dir, options| {
-                let log = B::open_log(dir, options).map_err(|error| without_secrets(error, B::OPTIONS, options))?;
+                let log = open::<B, _>(B::open_log, dir, options)?;
                 let mut storage = Storage::of(&log);
                 // If the backend and its engine disagree, the weaker guarantee applies.
                 storage.is_volatile |= B::IS_VOLATILE;
                 storage.survives_power_loss &= B::SURVIVES_POWER_LOSS;
                 Ok(storage)
             },
-            open_data: |dir, options| {
-                Ok(Arc::new(B::open_data(dir, options).map_err(|error| without_secrets(error, B::OPTIONS, options))?))
-            },
+            open_data: |dir, options| Ok(Arc::new(open::<B, _>(B::open_data, dir, options)?)),
         }
     }
 
@@ -95,28 +94,40 @@ const fn are_option_names(options: &[BackendOption]) -> bool {
     rest.is_empty() && !first.name.is_empty() && are_option_names(others)
 }
 
-/// Replaces secret values with their keys, because a database client may quote its connection string.
-fn without_secrets(mut error: Error, declared: &[BackendOption], options: &BackendOptions) -> Error {
-    for BackendOption { name, .. } in declared.iter().filter(|option| option.is_secret) {
-        let is_quoted = |secret: &&str| !secret.is_empty() && format!("{error} {error:?}").contains(secret);
-        let Some(secret) = options.get(name).filter(is_quoted) else { continue };
-        let hide = |text: &str| text.replace(secret, &format!("<storage.options.{name}>"));
-        match &mut error {
-            Error::Io { doing, source } | Error::Shortage { doing, source } => {
-                *doing = hide(doing);
-                if source.get_ref().is_some() {
-                    *source = std::io::Error::new(source.kind(), hide(&source.to_string()));
-                }
+/// Opens a store, whose errors and panics may quote its secret options from then on.
+fn open<B: Backend, S>(
+    open_store: fn(&Path, &BackendOptions) -> Result<S>,
+    dir: &Path,
+    options: &BackendOptions,
+) -> Result<S> {
+    for BackendOption { name, .. } in B::OPTIONS.iter().filter(|option| option.is_secret) {
+        register_secret(name, options.get(name).unwrap_or_default());
+    }
+    open_store(dir, options).map_err(without_secrets)
+}
+
+/// Removes the secrets from an error that is returned to the program, which may print its fields and sources too.
+pub(crate) fn without_secrets(mut error: Error) -> Error {
+    let hide = |text: &str| hide_secrets(text).into_owned();
+    let quotes_secret = |source: &(dyn std::error::Error + 'static)| {
+        let chain = std::iter::successors(Some(source), |&cause| cause.source());
+        chain.map(|cause| format!("{cause} {cause:?}")).any(|text| hide(&text) != text)
+    };
+    match &mut error {
+        Error::Io { doing, source } | Error::Shortage { doing, source } => {
+            *doing = hide(doing);
+            if source.get_ref().is_some() && quotes_secret(source) {
+                *source = std::io::Error::new(source.kind(), hide(&source.to_string()));
             }
-            Error::Backend(source) => *source = hide(&source.to_string()).into(),
-            Error::NoSpace { doing: text }
-            | Error::Corrupt { place: text, .. }
-            | Error::Poisoned { why: text }
-            | Error::Locked { path: text }
-            | Error::Unsupported { what: text }
-            | Error::Invalid { why: text } => *text = hide(text),
-            _ => {}
         }
+        Error::Backend(source) if quotes_secret(&**source) => *source = hide(&source.to_string()).into(),
+        Error::NoSpace { doing: text }
+        | Error::Corrupt { place: text, .. }
+        | Error::Poisoned { why: text }
+        | Error::Locked { path: text }
+        | Error::Unsupported { what: text }
+        | Error::Invalid { why: text } => *text = hide(text),
+        _ => {}
     }
     error
 }

@@ -287,7 +287,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
     doing: &'static str,
     work: impl FnOnce() -> Result<T, StartupError> + Send + 'static,
 ) -> Result<T, StartupError> {
-    spawn_blocking(work).await.map_err(|error| StartupError::system(doing)(std::io::Error::other(error)))?
+    spawn_blocking(work).await.map_err(StartupError::system(doing))?
 }
 
 /// Allows `?` on a [`StartupError`] in functions that return the storage error type.

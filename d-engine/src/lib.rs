@@ -304,6 +304,8 @@ pub mod state_machine {
 pub mod storage {
     pub use crate::data_dir::engine_name::engine_of;
     pub use crate::data_dir::renewed::open_renewed;
+    #[doc(hidden)]
+    pub use d_engine_core::foreign_text;
     pub use d_engine_core::{
         Backend, BackendOption, BackendOptions, Bytes, Checkpoints, Direction, Entry, EntryKind, Error, HardState,
         KeyRange, KvLog, KvStorageEngine, KvStore, KvView, LogId, LogStore, LogSummary, MetaStore, Remedy, Result,

@@ -212,7 +212,7 @@ impl Node {
     /// complete a quorum. `/readyz` and the gRPC health service use the same check.
     ///
     /// # Errors
-    /// Returns a one-line reason if the node is not ready.
+    /// Returns a one-line reason if the node is not ready. It never quotes a store's error, so a public probe may show it.
     pub fn readiness(&self) -> Result<(), String> {
         self.core().readiness()
     }

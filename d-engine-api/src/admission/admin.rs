@@ -18,14 +18,20 @@ impl Caller {
         self.node().check_caller().await?;
         let confirmed = if confirmed { Some(self.node().confirmed_status().await?) } else { None };
         let mut report = self.node().report();
-        report.status = confirmed.unwrap_or(report.status);
+        if let Some(confirmed) = confirmed {
+            // The failure must match the report's `failure_kind`.
+            report.status = crate::NodeStatus { failure: report.status.failure, ..confirmed };
+        }
         Ok(self.redact(report))
     }
 
-    /// Removes the digest from a report unless the caller is an admin or a node. A digest lets its reader confirm a guess about any key.
-    pub fn redact(&self, mut report: NodeReport) -> NodeReport {
-        report.digest.take_if(|_| self.check_now(&[AccessNeed::Admin]).is_err());
-        report
+    /// Unless the caller is an admin or a node, removes the parts of a report that can reveal data: the errors of stores and
+    /// applications, and the digest, which lets its reader confirm a guess about any key.
+    pub fn redact(&self, report: NodeReport) -> NodeReport {
+        match self.check_now(&[AccessNeed::Admin]) {
+            Ok(()) => report,
+            Err(_) => NodeReport { digest: None, ..report.into_public() },
+        }
     }
 
     /// Inspects the node's host and its connections to the other members.

@@ -248,9 +248,21 @@ impl Caller {
     /// is on or that a user was removed, and the leader does not check forwarded requests again.
     pub(super) async fn catch_up(&self) -> Result<()> {
         if self.must_catch_up() {
-            self.node().ask(revision_query(), ReadMode::Linearizable).await?;
+            let asked = self.node().ask(revision_query(), ReadMode::Linearizable).await;
+            asked.map_err(|error| self.before_login(error))?;
         }
         Ok(())
+    }
+
+    /// Replaces an error that may quote a store, unless the caller is known to be a user.
+    fn before_login(&self, error: ClientError) -> ClientError {
+        match error {
+            ClientError::Unavailable { .. } if self.check_now(&[]).is_err() => {
+                let why = self.node().readiness().err();
+                ClientError::unavailable(why.as_deref().unwrap_or("the node cannot confirm its access settings"))
+            }
+            other => other,
+        }
     }
 
     /// Like [`catch_up`](Caller::catch_up), but a caller that finds the leader itself is not kept waiting for an election. If its

@@ -215,6 +215,15 @@ pub(crate) fn awaits_repair(report: &d_engine::cluster::NodeReport) -> bool {
     report.failure_kind == Some(FailureKind::Damaged) && report.status.incarnation == 0
 }
 
+/// Keeps secret options and very long messages out of the report of a panic. Any other panic reaches the previous hook.
+pub(crate) fn filter_panics() {
+    let previous = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        let shown = d_engine::storage::foreign_text::excerpt(panic);
+        if shown == panic.to_string() { previous(panic) } else { print_error(format_args!("a thread {shown}")) }
+    }));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

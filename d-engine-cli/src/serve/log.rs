@@ -7,6 +7,7 @@ use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::Display;
 use std::io;
 
+use d_engine::storage::foreign_text::{excerpt, hide_secrets};
 use d_engine_net::admission::AUDIT;
 use serde_json::json;
 use tracing::{Level, Metadata};
@@ -77,7 +78,7 @@ pub(super) fn begin(filter: &str, is_json: bool) -> Result<Log, Failure> {
     std::panic::set_hook(Box::new(|panic| {
         let trace = Backtrace::capture();
         let trace = if trace.status() == BacktraceStatus::Captured { format!("\n{trace}") } else { String::new() };
-        tracing::error!(target: OPERATOR, "a thread {panic}{trace}");
+        tracing::error!(target: OPERATOR, "a thread {}{trace}", excerpt(panic));
     }));
     if let Some(why) = unknown {
         warn(format_args!("note: RUST_LOG: {why}"));
@@ -115,7 +116,8 @@ struct Line(Stream);
 
 impl io::Write for Line {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        streams::write(self.0, bytes);
+        // A backend's libraries log here too.
+        streams::write(self.0, hide_secrets(&String::from_utf8_lossy(bytes)).as_bytes());
         Ok(bytes.len())
     }
 

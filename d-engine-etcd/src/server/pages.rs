@@ -10,9 +10,9 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
 use serde_json::json;
 use tokio::time::timeout;
-use tonic::Code;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response, StatusCode, Uri};
+use tonic::{Code, Status};
 
 use super::gateway::{self, JSON, whole};
 use super::metrics::{self, Counts};
@@ -44,7 +44,8 @@ impl Pages {
                 format!(r#"{{"etcdserver":"{VERSION}","etcdcluster":"{CLUSTER_VERSION}"}}"#),
             ),
             "/metrics" => {
-                let text = metrics::text(&self.backend, &self.counts).await?;
+                let text = metrics::text(&self.backend, &self.counts).await;
+                let text = text.map_err(|status| errors::own(status.code(), self.read_failure()))?;
                 whole(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text)
             }
             "/health" => match self.health(has("serializable=true")).await {
@@ -86,8 +87,15 @@ impl Pages {
             backend.wait_until_prepared().await?;
             backend.revisions(ReadMode::Linearizable).await
         };
-        let read = timeout(HEALTH_TIMEOUT, read).await.unwrap_or_else(|_| Err(errors::TIMED_OUT.into()));
-        read.map(drop).map_err(|status| status.message().to_owned())
+        match timeout(HEALTH_TIMEOUT, read).await {
+            Ok(read) => read.map(drop).map_err(|_| self.read_failure()),
+            Err(_) => Err(Status::from(errors::TIMED_OUT).message().to_owned()),
+        }
+    }
+
+    /// Explains a failed read without its error, in which a store may quote keys.
+    fn read_failure(&self) -> String {
+        self.backend.node.readiness().err().unwrap_or_else(|| "the node cannot read its data".to_owned())
     }
 }
 

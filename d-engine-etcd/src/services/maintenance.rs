@@ -25,7 +25,9 @@ const CHUNK_BYTES: u64 = 256 << 10;
 
 pub(crate) async fn status(call: &Call, _: pb::StatusRequest) -> Result<Extended<pb::StatusResponse, StatusAdditions>> {
     call.check_locally(&[]).await?;
-    let (space, header, status) = (space(call).await?, call.local_header().await?, call.node.status());
+    let space = space(call).await?;
+    let header = call.local_header().await?;
+    let status = call.caller.redact(call.node.report()).status;
     let no_leader = status.leader.is_none().then(|| Status::from(errors::NO_LEADER).message().to_owned());
     let alarm = member_without_space(call).map(|member| format!("memberID:{member} alarm:NOSPACE"));
     let response = pb::StatusResponse {

@@ -15,7 +15,7 @@ use tokio::time::{Timeout, timeout_at};
 
 use super::machine::MachineHandle;
 use crate::util::sync::lock;
-use crate::util::threads::catch;
+use crate::util::threads::{Panic, catch};
 
 /// The maximum number of concurrent reads. The threads mostly wait, so this does not depend on the number of CPUs.
 const THREADS_MAX: usize = 64;
@@ -25,8 +25,8 @@ const BACKLOG_MAX: Duration = Duration::from_micros(500);
 const CHECK_INTERVAL: Duration = Duration::from_millis(4);
 
 pub(crate) type Job = Box<dyn FnOnce(&dyn StateMachine) + Send>;
-/// Receives a job's result, or the message of its panic. It is closed if the state machine has been released.
-pub(crate) type Pending<T> = oneshot::Receiver<Result<T, String>>;
+/// Receives a job's result, or its panic. It is closed if the state machine has been released.
+pub(crate) type Pending<T> = oneshot::Receiver<Result<T, Panic>>;
 
 pub(crate) struct ReadPool {
     machine: Arc<MachineHandle>,

@@ -344,6 +344,7 @@ impl Snapshots {
                 None => self.write_now(label.clone()).map(|()| true),
             }
         });
+        let result = result.map_err(|panic| panic.for_caller(self.machine.is_key_value()));
         match result.unwrap_or_else(|what| Err(Error::backend(format!("the state machine panicked: {what}")))) {
             Ok(false) => {}
             Ok(true) => {

@@ -92,12 +92,8 @@ impl Ticks {
                 }
                 self.next_extra = has_background_work.then(|| idle_at.max(now + EXTRA_INTERVAL));
             }
-            Err(what) => {
-                tracing::error!(
-                    node = self.node,
-                    what,
-                    "the state machine panicked in `leadership` or `due`; will retry"
-                );
+            Err(_) => {
+                tracing::error!(node = self.node, "the state machine panicked in `leadership` or `due`; will retry");
                 self.next = now + INTERVAL_AFTER_PANIC;
             }
         }

@@ -130,7 +130,7 @@ fn a_driver_that_panics_on_a_callers_thread_ends_the_node_and_not_the_thread() {
     let answer = events.transfer(9).map(crate::event_loop::ReplyReceiver::wait);
     assert!(!matches!(answer, Ok(Ok(_))), "there is no reply");
     driver.join().unwrap();
-    assert!(published.failure().unwrap().contains("the spring is broken"));
+    assert!(published.failure().unwrap().contains("the consensus loop panicked"));
     assert!(events.read_alone(false).is_err(), "nothing is taken in any more");
 }
 

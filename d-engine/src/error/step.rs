@@ -3,6 +3,7 @@
 use d_engine_core::Error;
 
 use super::StartupError;
+use crate::backend::without_secrets;
 
 macro_rules! steps {
     ($($step:ident: $phrase:literal,)+) => {
@@ -42,7 +43,7 @@ impl StartupStep {
 
     /// Returns the function that turns a storage error into a failure of this step.
     pub(crate) fn failed(self) -> impl FnOnce(Error) -> StartupError {
-        StartupError::storage(self.phrase())
+        move |error| StartupError::storage(self.phrase())(without_secrets(error))
     }
 
     /// Performs this step on a thread that may block.

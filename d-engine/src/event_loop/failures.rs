@@ -61,7 +61,7 @@ impl EventLoop {
 
     /// The kind of failure of a node whose writes are blocked.
     pub(crate) fn shortage(&self) -> FailureKind {
-        lock(&self.failures.shortage).unwrap_or(FailureKind::Other)
+        lock(&self.failures.shortage).filter(|kind| *kind != FailureKind::Other).unwrap_or(FailureKind::Shortage)
     }
 
     /// Whether the node has stopped because its state is not that of its cluster.

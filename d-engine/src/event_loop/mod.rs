@@ -430,7 +430,7 @@ impl EventLoop {
         match catch(|| running.turn()) {
             Ok(committed) => Some(committed),
             Err(what) => {
-                tracing::error!(what, "the consensus loop panicked");
+                tracing::error!("the consensus loop panicked");
                 // The body may be inconsistent after the panic, so it never runs again.
                 if let Some(body) = body.take() {
                     body.fail(format!("the consensus loop panicked: {what}"));

@@ -63,7 +63,7 @@ fn replay(log: &dyn LogStore, machine: &dyn StateMachine, floor: LogId, chunk_by
         return;
     }
     let replayed = catch(|| runtime.block_on(apply_through(log, machine, first, floor, chunk_bytes)));
-    match replayed.unwrap_or_else(|what| Err(Error::backend(what))) {
+    match replayed.unwrap_or_else(|what| Err(Error::backend(format!("the store panicked: {what}")))) {
         Ok(()) => tracing::info!(first, last = floor.index, "replayed the log to restore the access settings"),
         Err(error) => tracing::warn!(
             %error,

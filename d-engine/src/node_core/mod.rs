@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use d_engine_api::admission::Forward;
 use d_engine_api::{ClientError, FailureKind, LeaderHint, PartNames, ReadMode, Reason, Reply, Result, Trace, Traced};
+use d_engine_core::foreign_text::excerpt;
 use d_engine_core::{Error, KEY_VALUE_MACHINE, KvCommand, KvRequest, StateMachine, UNNAMED_MACHINE};
 use d_engine_raft::{NodeId, Rejection};
 use futures_util::TryFutureExt as _;
@@ -28,7 +29,7 @@ use crate::node_core::tasks::revision_bump;
 use crate::snapshots::store::SnapshotStore;
 use crate::transport::{Attempt, Transport};
 use crate::util::clock::Clock;
-use crate::util::threads::catch;
+use crate::util::threads::{Panic, catch};
 use crate::util::{spans, trace};
 use crate::view::View;
 use reports::listeners::Listeners;
@@ -430,12 +431,13 @@ impl NodeCore {
     fn call_machine<T>(&self, call: impl FnOnce(&dyn StateMachine) -> T) -> Result<T> {
         match catch(|| self.machine.ask(call)) {
             Ok(answer) => answer.ok_or_else(|| self.ended()),
-            Err(what) => Err(self.machine_panicked(&what)),
+            Err(panic) => Err(self.machine_panicked(panic)),
         }
     }
 
     #[cold]
-    fn machine_panicked(&self, what: &str) -> ClientError {
+    fn machine_panicked(&self, panic: Panic) -> ClientError {
+        let what = panic.for_caller(self.is_key_value || self.is_known_to_speak_key_value());
         let why = format!("the state machine panicked on this request: {what}");
         // In the built-in state machine, the cause is this node's storage. A custom one would panic on any other node too.
         if self.is_key_value { ClientError::unavailable(why) } else { ClientError::malformed(why) }
@@ -452,8 +454,8 @@ impl NodeCore {
 
 fn read_error(error: Error) -> ClientError {
     match error {
-        Error::Unsupported { what } => Reason::Unsupported { why: what }.into(),
-        Error::Invalid { why } => ClientError::malformed(why),
+        Error::Unsupported { what } => Reason::Unsupported { why: excerpt(what) }.into(),
+        Error::Invalid { why } => ClientError::malformed(excerpt(why)),
         other => ClientError::unavailable(format!("cannot read from the state machine: {other}")),
     }
 }

@@ -4,21 +4,49 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
+use d_engine_core::foreign_text::{excerpt, panic_message};
 use tokio::runtime::Handle;
 use tokio::task::JoinError;
 
 /// The interval between checks of whether a thread has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Runs `work`; a panic becomes its message. The caller does not use any more what the work was changing.
-pub(crate) fn catch<T>(work: impl FnOnce() -> T) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(work)).map_err(|panic| message(&*panic))
+/// A caught panic. A store's message can quote any of its data, so it is logged, and `Display` only refers to the log.
+#[derive(PartialEq, Eq)]
+pub(crate) struct Panic(String);
+
+impl Panic {
+    fn log(payload: &(dyn Any + Send)) -> Self {
+        let what = excerpt(panic_message(payload));
+        tracing::error!(what, "caught a panic");
+        Self(what)
+    }
+
+    /// Describes the panic to the caller of a state machine. Only a custom one reveals its message, as it does its responses.
+    pub(crate) fn for_caller(self, is_key_value: bool) -> String {
+        if is_key_value { self.to_string() } else { self.0 }
+    }
 }
 
-fn message(panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "unknown".to_owned())
+impl fmt::Display for Panic {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("see the node's log for the message")
+    }
+}
+
+/// Runs `work`, and catches its panic. After one, the caller must not use the state that `work` was changing.
+pub(crate) fn catch<T>(work: impl FnOnce() -> T) -> Result<T, Panic> {
+    catch_unwind(AssertUnwindSafe(work)).map_err(|payload| Panic::log(&*payload))
+}
+
+/// Converts the error of a task, whose own text would quote the message of its panic.
+pub(crate) fn task_error(error: JoinError) -> io::Error {
+    match error.try_into_panic() {
+        Ok(payload) => io::Error::other(format!("a background task panicked: {}", Panic::log(&*payload))),
+        Err(cancelled) => io::Error::other(cancelled),
+    }
 }
 
 /// Starts a thread within the caller's runtime, so that a store can use `Handle::current`. If `run` panics, `on_panic` gets the reason.
@@ -26,12 +54,12 @@ pub(crate) fn spawn(
     name: String,
     run: impl FnOnce() + Send + 'static,
     on_panic: impl FnOnce(String) + Send + 'static,
-) -> std::io::Result<JoinHandle<()>> {
+) -> io::Result<JoinHandle<()>> {
     let runtime = Handle::try_current().ok();
     std::thread::Builder::new().name(name.clone()).spawn(move || {
         let _within = runtime.as_ref().map(Handle::enter);
         if let Err(what) = catch(run) {
-            tracing::error!(thread = name, what, "a node thread panicked");
+            tracing::error!(thread = name, "a node thread panicked");
             on_panic(format!("its thread {name} panicked: {what}"));
         }
     })
@@ -47,12 +75,17 @@ tokio::task_local! {
 /// tokio compiles its task machinery again for each type of closure and result, so both are boxed.
 pub(crate) fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
-) -> impl Future<Output = Result<T, JoinError>> {
+) -> impl Future<Output = io::Result<T>> {
     let held = BLOCKING_WORK.try_with(Clone::clone).ok();
     let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new((work(), held)));
     let task = tokio::task::spawn_blocking(work);
     async move {
-        Ok(task.await?.downcast::<(T, Option<std::sync::Arc<()>>)>().expect("the task returns the result of `work`").0)
+        Ok(task
+            .await
+            .map_err(task_error)?
+            .downcast::<(T, Option<std::sync::Arc<()>>)>()
+            .expect("the task returns the result of `work`")
+            .0)
     }
 }
 

@@ -35,7 +35,7 @@ impl Events {
         Self { kept: Mutex::new(kept) }
     }
 
-    /// Notes something that only this node reports.
+    /// Notes something that only this node reports. Events are public, so `text` must not quote a store or an application.
     pub(crate) fn note(&self, text: impl Into<String>) {
         self.add(NodeEvent::new(unix_time_ms(), text.into()));
     }

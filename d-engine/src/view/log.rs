@@ -9,6 +9,8 @@ use d_engine_raft::{Role, Status};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
+use crate::util::threads::task_error;
+
 /// Read access to the log that does not keep the data directory open after a shutdown.
 pub(crate) struct SharedLog {
     store: Arc<Store>,
@@ -75,7 +77,9 @@ impl SharedLog {
         let read = move || store.with(&applied, |log, runtime| runtime.block_on(log.read_limited(range, max_bytes)));
         match runtime.spawn_blocking(read).await {
             Ok(read) => read,
-            Err(error) => error.is_panic().then(|| Err(Error::backend(format!("reading the log: {error}")))),
+            Err(error) => {
+                error.is_panic().then(|| Err(Error::backend(format!("reading the log: {}", task_error(error)))))
+            }
         }
     }
 

@@ -54,8 +54,8 @@ impl View {
     pub(crate) fn note_scrub(&self, scrub: ScrubReport) {
         let damage = scrub.damage.clone();
         let before = lock(&self.maintenance).scrub.replace(scrub).and_then(|before| before.damage);
-        if let Some(damage) = damage.filter(|damage| before.as_ref() != Some(damage)) {
-            self.events.note(format!("node {} found damage: {damage}", self.node()));
+        if damage.is_some() && damage != before {
+            self.events.note(format!("node {} found damaged data", self.node()));
         }
     }
 
@@ -66,7 +66,7 @@ impl View {
         let error = backup.error.clone();
         let before = lock(&self.maintenance).backup.replace(backup).and_then(|before| before.error);
         match (before, error) {
-            (None, Some(why)) => self.events.note(format!("the backup is failing on node {}: {why}", self.node())),
+            (None, Some(_)) => self.events.note(format!("the backup is failing on node {}", self.node())),
             (Some(_), None) => self.events.note(format!("the backup works again on node {}", self.node())),
             _ => {}
         }

@@ -116,7 +116,7 @@ async fn check_failed(node: &Node, mut watcher: Watcher, cause: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_sync_stops_the_node_and_names_the_cause() {
-    for (fault, cause) in [(Fault::Error, "the third plate"), (Fault::Panic, "the drive is on fire")] {
+    for (fault, cause) in [(Fault::Error, "the third plate"), (Fault::Panic, "panicked: see the node's log")] {
         let trap = Trap::new(fault);
         let node = node(trap.clone(), Trap::new(Fault::Error)).await;
         node.propose(put()).await.unwrap();
@@ -128,7 +128,7 @@ async fn a_failed_sync_stops_the_node_and_names_the_cause() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_apply_stops_the_node_and_names_the_cause() {
-    for (fault, cause) in [(Fault::Error, "the third plate"), (Fault::Panic, "the drive is on fire")] {
+    for (fault, cause) in [(Fault::Error, "the third plate"), (Fault::Panic, "panicked: see the node's log")] {
         let trap = Trap::new(fault);
         let node = node(Trap::new(Fault::Error), trap.clone()).await;
         node.propose(put()).await.unwrap();

@@ -211,8 +211,9 @@ async fn a_failed_process_leaves_its_identity_to_a_healthy_one_on_its_data() {
     has_the_write(&failing).await;
     fault.0.store(true, Ordering::SeqCst);
     eventually(|| nodes[0].put("later", "yes")).await;
-    let has_reported = || failing.report().events.iter().any(|event| event.text.contains("the disk is broken"));
+    let has_reported = || failing.report().events.iter().any(|event| event.text.contains("has a problem"));
     until("the node reports its failure", has_reported).await;
+    assert!(failing.status().failure.unwrap().contains("the disk is broken"));
 
     copy(&dir, &three.places.directory(4));
     nodes.push(start(three.elsewhere(3)).await);

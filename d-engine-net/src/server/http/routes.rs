@@ -11,7 +11,7 @@ use hyper::{Response, StatusCode};
 use super::answer::{json, text};
 use super::ui;
 use crate::api::admission::Caller;
-use crate::api::{NodeService, NodeStatus};
+use crate::api::{NodeReport, NodeService, NodeStatus};
 
 /// Answers a request for a path.
 type Answer<'a> = Pin<Box<dyn Future<Output = Response<Bytes>> + Send + 'a>>;
@@ -89,7 +89,7 @@ pub(super) fn list() -> String {
 
 fn readiness(node: &dyn NodeService) -> Response<Bytes> {
     match node.readiness() {
-        Ok(()) => match node.status().failure {
+        Ok(()) => match node.report().into_public().status.failure {
             Some(warning) => text(StatusCode::OK, format!("ready, but {warning}")),
             None => text(StatusCode::OK, "ready"),
         },
@@ -109,7 +109,7 @@ fn leader(status: &NodeStatus) -> Response<Bytes> {
 }
 
 fn status(node: &dyn NodeService, caller: &Caller) -> Response<Bytes> {
-    let mut status = caller.redact(node.report()).to_json();
+    let mut status = shown_to(caller, node.report()).to_json();
     let readiness = node.readiness();
     status["ready"] = readiness.is_ok().into();
     status["not_ready_because"] = readiness.err().into();
@@ -121,12 +121,17 @@ async fn cluster(node: &dyn NodeService, caller: &Caller) -> Response<Bytes> {
         Ok(view) => {
             let mut view = Arc::unwrap_or_clone(view);
             for member in &mut view.nodes {
-                member.report = member.report.clone().map(|report| caller.redact(report));
+                member.report = member.report.clone().map(|report| shown_to(caller, report));
             }
             json(&view.to_json())
         }
         Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
     }
+}
+
+/// A page can be reachable where the data is not, so it shows the details only after a login, even while access control is off.
+fn shown_to(caller: &Caller, report: NodeReport) -> NodeReport {
+    caller.redact(if caller.user().is_some() { report } else { report.into_public() })
 }
 
 fn metrics(node: &dyn NodeService) -> Response<Bytes> {

@@ -273,7 +273,7 @@ fn a_panic_of_the_machine_ends_the_nodes_part_and_not_the_thread_that_applies() 
     stage.events.take_events(&mut taken);
     let Some(Event::Core(event)) = taken.first() else { panic!("nothing was reported") };
     let CoreEvent::Input(Input::StorageFailed { why }) = &**event else { panic!("no failure") };
-    assert!(why.contains("the gears are jammed"), "{why}");
+    assert!(why.contains("panicked") && !why.contains("the gears are jammed"), "{why}");
     stage.join();
     assert!(stage.commit().wait().is_err(), "nothing is applied any more");
 }

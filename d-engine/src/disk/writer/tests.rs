@@ -112,7 +112,7 @@ fn a_write_that_waits_is_finished_by_the_disk_thread_and_so_are_all_later_ones()
 
 #[test]
 fn after_a_failure_nothing_is_written() {
-    for (mood, what) in [(FAILS, "the tape is torn"), (PANICS, "the tape burns")] {
+    for (mood, what) in [(FAILS, "the tape is torn"), (PANICS, "the store panicked")] {
         let mut stage = Stage::new();
         stage.log.mood.store(mood, Ordering::SeqCst);
         assert!(stage.write(entry(1)).unwrap_err().to_string().contains(what));

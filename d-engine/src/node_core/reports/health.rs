@@ -7,13 +7,15 @@ use crate::node_core::NodeCore;
 use crate::node_core::tasks::revision_bump;
 
 impl NodeCore {
-    /// Whether the node serves requests, and could complete a quorum now.
+    /// Whether the node serves requests, and could complete a quorum now. Anyone may see the reason.
     pub(crate) fn readiness(&self) -> Result<(), String> {
         // Asked twice, because a node without a leader does not know that it is behind, and one may come or go in between.
-        let (before, mut status) = (self.catching_up(), self.status());
+        let before = self.catching_up();
+        let (mut status, kind) = self.status_and_kind();
         let catching_up = self.catching_up().or(before);
         // Equal disks run short together, and a load balancer must still route the reads, and the deletes that make room.
         status.failure.take_if(|failure| self.space_shortage().as_ref() == Some(failure));
+        let status = status.into_public(kind);
         // A node that ends takes no more calls, while its status stays as it was.
         if !self.events.takes_calls() && status.failure.is_none() {
             return Err(format!("node {} is shutting down", self.id()));

@@ -25,7 +25,8 @@ pub(crate) struct Observed {
 impl NodeCore {
     /// Everything that this node says about itself; never waits.
     pub(crate) fn node_report(&self) -> NodeReport {
-        let mut report = NodeReport::new(self.status());
+        let (status, kind) = self.status_and_kind();
+        let mut report = NodeReport::new(status);
         let commits = self.work.commits.percentiles();
         report.catching_up = self.catching_up();
         report.store_limits = self.own_limits;
@@ -48,7 +49,7 @@ impl NodeCore {
         if !self.events.takes_calls() {
             report.status.failure.get_or_insert_with(|| format!("node {} is shutting down", self.id()));
         }
-        report.failure_kind = report.status.failure.is_some().then(|| self.failure_kind());
+        report.failure_kind = report.status.failure.is_some().then_some(kind);
         report
     }
 

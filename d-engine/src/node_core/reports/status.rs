@@ -33,14 +33,23 @@ impl NodeCore {
     }
 
     pub(crate) fn status(&self) -> NodeStatus {
+        self.status_from(&self.view.status())
+    }
+
+    /// Returns the status, and the kind of its failure if it has one. Both describe the same moment.
+    pub(crate) fn status_and_kind(&self) -> (NodeStatus, FailureKind) {
         let status = self.view.status();
+        (self.status_from(&status), self.failure_kind(&status))
+    }
+
+    fn status_from(&self, status: &Status) -> NodeStatus {
         // Consensus may not know yet what the apply thread has done.
         let applied = status.applied.max(self.applied());
         let failures = [
             status.failure.clone(),
             // A node whose writes wait, for space or for file descriptors, neither votes nor acknowledges.
             status.full.as_ref().map(|why| format!("writes are blocked: {why}")).or_else(|| self.space_shortage()),
-            self.doubt(&status),
+            self.doubt(status),
             self.standing.trouble(&self.view).map(|(_, why)| why).or_else(|| self.stall()),
         ];
         let failures: Vec<_> = failures.into_iter().flatten().collect();
@@ -57,7 +66,7 @@ impl NodeCore {
             applied,
             persisted: status.persisted,
             last: status.last.index.max(applied),
-            members: status.membership.members.iter().map(|member| self.member_status(member, &status)).collect(),
+            members: status.membership.members.iter().map(|member| self.member_status(member, status)).collect(),
             failure: (!failures.is_empty()).then(|| failures.join("; ")),
             waiting_for: status.waiting_for.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -71,8 +80,7 @@ impl NodeCore {
     }
 
     /// The kind of the most serious failure in the [status](Self::status), given that there is one.
-    pub(crate) fn failure_kind(&self) -> FailureKind {
-        let status = self.view.status();
+    fn failure_kind(&self, status: &Status) -> FailureKind {
         match self.standing.trouble(&self.view) {
             _ if status.role == Role::Failed => self.events.fatal_failure(),
             _ if status.full.is_some() => self.events.shortage(),

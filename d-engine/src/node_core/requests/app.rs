@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use d_engine_api::{AppReport, ClientError, Result, another_answer, unless_rejected};
 use d_engine_core::command::AppStatus;
+use d_engine_core::foreign_text::excerpt;
 use d_engine_core::{KvAnswer, KvQuery, StateMachine};
 use d_engine_kv::app::{Runtime, Summary};
 use futures_util::future::BoxFuture;
@@ -163,11 +164,12 @@ impl NodeCore {
     }
 
     fn show_app_problem(&self, app: &App, text: String, duration: Duration) {
+        let text = excerpt(text);
         let now = Instant::now();
         let last = lock(&app.problem).replace((text.clone(), now + duration));
         if last.is_none_or(|(last, until)| last != text || until <= now) {
             tracing::warn!(node = self.id(), app = app.name, "{text}");
-            self.view.events.note(text);
+            self.view.events.note(format!("the application has a problem on node {}", self.id()));
         }
     }
 

@@ -93,7 +93,7 @@ impl NodeCore {
         };
         Some(match received {
             Some(Ok(result)) => result,
-            Some(Err(what)) => Err(self.machine_panicked(&what)),
+            Some(Err(panic)) => Err(self.machine_panicked(panic)),
             None => Err(self.ended()),
         })
     }

@@ -26,7 +26,8 @@ pub(super) async fn watch(rounds: Rounds, every: Duration) {
             // Otherwise this process would keep the identity, and a healthy one on its data would be stopped as a duplicate.
             node.transport.withdraw(Some(&format!("node {} has failed", node.id())));
         }
-        problems.changes(&node.status()).into_iter().for_each(|text| node.view.events.note(text));
+        let (own, kind) = node.status_and_kind();
+        problems.changes(&own.into_public(kind)).into_iter().for_each(|text| node.view.events.note(text));
         let status = node.view.status();
         if status.failure.is_some() {
             node.end_watches();
