@@ -70,7 +70,10 @@ impl ConfigProblem {
         Self { key: key.into(), why: hidden(&why.into()), place: None }
     }
 
-    pub(super) fn at(self, place: Option<Place>) -> Self {
+    pub(super) fn at(self, mut place: Option<Place>) -> Self {
+        if let Some(Place::File { text, .. }) = &mut place {
+            *text = hidden(text);
+        }
         Self { place, ..self }
     }
 
@@ -117,7 +120,7 @@ impl fmt::Display for ConfigProblem {
             Some(Place::Environment { variable }) => write!(f, "\n    --> environment variable {variable}"),
             Some(Place::File { path, line, column, width, text }) => {
                 let gutter = " ".repeat(line.to_string().len());
-                let (text, marks) = underlined(&hidden(text), *column, *width);
+                let (text, marks) = underlined(text, *column, *width);
                 write!(
                     f,
                     "\n    --> {path}:{line}:{column}\n    {gutter} |\n    {line} | {text}\n    {gutter} | {marks}"

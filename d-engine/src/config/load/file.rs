@@ -73,10 +73,12 @@ impl File<'_> {
         let text = &self.text[statement.clone()];
         let key = self.key_at(statement.start);
         let invalid = format!("is not valid TOML: {}", error.message());
-        let (why, span) = match syntax_hints::find(text) {
-            // A hint may quote the value.
-            _ if self.may_hold_secret(statement.start) => (invalid, statement),
+        let is_secret = self.may_hold_secret(statement.start);
+        // The other hints may quote the value.
+        let hint = if is_secret { syntax_hints::of_characters(text) } else { syntax_hints::find(text) };
+        let (why, span) = match hint {
             Some((why, at)) => (why, statement.start + at.start..statement.start + at.end),
+            None if is_secret => (invalid, statement),
             None => (invalid, error.span().unwrap_or(statement)),
         };
         let why = if key.is_some() { why } else { format!("this line {why}") };
@@ -154,16 +156,38 @@ impl File<'_> {
         }
     }
 
-    /// Whether the line that begins here may set a backend's option, even under a misspelt or misplaced key.
+    /// Whether the line that begins here may set a backend's option. A mistake can put one under any name and in any section, so
+    /// this holds for every line that is not recognized as something else.
     fn may_hold_secret(self, start: usize) -> bool {
         let line = &self.text[line_at(self.text, start)];
-        let is_other_key = self.key_at(start).and_then(|name| key(&name)).is_some_and(|key| key.name != OPTIONS);
         let header = self.text[..start].lines().rev().find(|line| line.trim_start().starts_with('['));
-        let names =
-            format!("{}{}", header.unwrap_or_default(), line.split('=').next().unwrap_or_default()).to_lowercase();
-        let is_header = section_of(line).is_some() && !line.contains('=');
-        !is_header && !is_other_key && (names.contains("storage") || names.contains("option"))
+        let (name, value) = line.split_once('=').unwrap_or((line, ""));
+        let names = format!("{}{name}", header.unwrap_or_default()).to_lowercase();
+        let is_in_storage = names.contains("storage") || names.contains("option");
+        match self.key_at(start).map(|name| key(&name)) {
+            // An option may follow on the same line.
+            Some(Some(key)) => key.name == OPTIONS || is_in_storage && value.contains('='),
+            Some(None) => is_in_storage || !is_plain(value),
+            None => !is_header(line) && (is_in_storage || !self.continues_list(start)),
+        }
     }
+
+    /// Whether the line that begins here is within a list that is the value of a known key.
+    fn continues_list(self, start: usize) -> bool {
+        let bracket = self.text[..start].rfind(['[', ']']).filter(|at| self.text[*at..].starts_with('['));
+        bracket.and_then(|at| self.key_at(line_at(self.text, at).start)).is_some_and(|name| key(&name).is_some())
+    }
+}
+
+/// Whether a value is a boolean, or a number that is too short for a password.
+fn is_plain(value: &str) -> bool {
+    value.trim().parse::<u16>().is_ok() || value.trim().parse::<bool>().is_ok()
+}
+
+/// Whether a line holds only the name of a section, even if its brackets are wrong.
+fn is_header(line: &str) -> bool {
+    let line = line.trim();
+    line.starts_with('[') && syntax_hints::as_name(line.trim_matches(['[', ']'])).is_some()
 }
 
 /// Replaces everything but the key of a line with asterisks.

@@ -15,6 +15,28 @@ pub(super) fn find(statement: &str) -> Option<(String, Range<usize>)> {
     let begin = statement.len() - code.len();
     let line = code.lines().next().unwrap_or_default().trim_end();
     let whole = begin..begin + line.len();
+    if let Some(hint) = of_characters(statement) {
+        return Some(hint);
+    }
+    if code.starts_with('[') {
+        return (!line.contains(']')).then(|| ("is missing the ] after the section name".to_owned(), whole));
+    }
+    let Some((name, value)) = line.split_once('=') else {
+        let why = match line.split_once(':') {
+            Some((key, value)) => format!("is missing an equals sign; write {} = {}", key.trim(), value.trim()),
+            None => "has no value; write KEY = VALUE".to_owned(),
+        };
+        return Some((why, whole));
+    };
+    let at = begin + name.len() + 1 + (value.len() - value.trim_start().len());
+    let value = value.trim();
+    of_value(value, statement).map(|why| (why, at..at + value.len()))
+}
+
+/// Like [`find`], but only for a misplaced character. These hints do not quote the value.
+pub(super) fn of_characters(statement: &str) -> Option<(String, Range<usize>)> {
+    let code = statement.trim_start();
+    let begin = statement.len() - code.len();
     if let Some(mark) = [";", "//", "--"].into_iter().find(|mark| code.starts_with(mark)) {
         return Some((format!("starts with \"{mark}\", but TOML comments start with #"), begin..begin + mark.len()));
     }
@@ -31,19 +53,7 @@ pub(super) fn find(statement: &str) -> Option<(String, Range<usize>)> {
         );
         return Some((why, at..at + char.len_utf8()));
     }
-    if code.starts_with('[') {
-        return (!line.contains(']')).then(|| ("is missing the ] after the section name".to_owned(), whole));
-    }
-    let Some((name, value)) = line.split_once('=') else {
-        let why = match line.split_once(':') {
-            Some((key, value)) => format!("is missing an equals sign; write {} = {}", key.trim(), value.trim()),
-            None => "has no value; write KEY = VALUE".to_owned(),
-        };
-        return Some((why, whole));
-    };
-    let at = begin + name.len() + 1 + (value.len() - value.trim_start().len());
-    let value = value.trim();
-    of_value(value, statement).map(|why| (why, at..at + value.len()))
+    None
 }
 
 /// What is wrong with the value of a key.
