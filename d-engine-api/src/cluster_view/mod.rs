@@ -89,11 +89,11 @@ pub struct NodeView {
     pub report: Result<NodeReport, String>,
     /// Whether the node is a member and responded with the expected node id and cluster id.
     pub counts: bool,
-    /// Whether the node is participating: it is the leader or has caught up with the leader, and it can write.
+    /// Whether the node is participating: it leads or follows the leader, has caught up, and can write.
     ///
     /// While there is no leader, this is true for every member that responds and has not failed.
     pub takes_part: bool,
-    /// Whether the node follows the leader, but is too far behind to complete a quorum.
+    /// Whether the node leads or follows the leader, but is too far behind to complete a quorum.
     pub is_catching_up: bool,
     /// The number of entries that the leader has committed but this node has not yet applied, if known.
     pub behind: Option<u64>,
@@ -145,7 +145,15 @@ impl ClusterView {
 
     /// Returns how many more node failures the cluster can tolerate, or `None` if writes are already unavailable.
     pub fn may_fail(&self) -> Option<usize> {
-        self.leader().and_then(|_| self.voters_taking_part.checked_sub(self.quorum()))
+        self.leader().filter(|_| !self.is_blocked_by_leader())?;
+        self.voters_taking_part.checked_sub(self.quorum())
+    }
+
+    /// Whether a quorum participates, but the leader does not.
+    #[doc(hidden)]
+    pub fn is_blocked_by_leader(&self) -> bool {
+        let Some(leader) = self.leader().filter(|_| self.voters_taking_part >= self.quorum()) else { return false };
+        !self.nodes.iter().any(|node| node.node == Some(leader.node) && node.takes_part)
     }
 
     /// Returns the leader with the highest term among the members that responded.
@@ -219,6 +227,9 @@ impl ClusterView {
         };
         let node = leader.node;
         match self.may_fail() {
+            None if self.is_blocked_by_leader() => {
+                Err(format!("node {node} is the leader, but writes are unavailable until it recovers or hands over"))
+            }
             None => Err(format!(
                 "node {node} is the leader, but writes are unavailable: {healthy} of {voters} voters available, \
                  quorum is {quorum}"
@@ -262,7 +273,7 @@ impl NodeView {
         self.behind = leader.filter(|_| self.counts).map(|leader| leader.commit.saturating_sub(status.applied));
         let followed = leader.filter(|leader| self.counts && leader.node != status.node);
         let absent = followed.and_then(|leader| absence(status, leader));
-        let lag = followed.filter(|_| absent.is_none()).and_then(|leader| lag(report, leader));
+        let lag = leader.filter(|_| self.counts && absent.is_none()).and_then(|leader| lag(report, leader));
         self.is_catching_up = lag.is_some();
         let missing = absent.or(lag);
         self.takes_part = self.counts && status.failure.is_none() && missing.is_none();
@@ -307,7 +318,7 @@ fn absence(status: &NodeStatus, leader: &NodeStatus) -> Option<String> {
     }
 }
 
-/// Why a follower could not complete a quorum now, if it could not.
+/// Why a member could not complete a quorum now, if it could not.
 fn lag(report: &NodeReport, leader: &NodeStatus) -> Option<String> {
     if let Some(why) = &report.catching_up {
         return Some(format!("it {why}"));

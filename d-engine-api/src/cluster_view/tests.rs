@@ -228,3 +228,19 @@ fn a_follower_that_is_catching_up_adds_no_fault_tolerance() {
     (leader.purged, leader.members[1].matched, leader.members[2].matched) = (50, Some(50), Some(3));
     assert_eq!(judged(&answers), (Some(0), true, "not participating: it is catching up: it needs a snapshot".into()));
 }
+
+#[test]
+fn a_leader_that_lags_or_has_stalled_makes_writes_unavailable() {
+    let changes: [fn(&mut NodeReport); 2] = [
+        |leader| leader.catching_up = Some("is catching up: it is 9 entries behind".into()),
+        |leader| leader.status.failure = Some("node 1 is not applying committed entries".into()),
+    ];
+    for change in changes {
+        let mut answers = led();
+        change(answers[0].report.as_mut().unwrap());
+        let view = ClusterView::of(&answers);
+        assert_eq!((view.voters_taking_part, view.may_fail()), (2, None));
+        assert!(view.nodes[0].remarks().contains("entries"));
+        assert!(view.summary().unwrap_err().contains("until it recovers or hands over"));
+    }
+}

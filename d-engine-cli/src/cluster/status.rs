@@ -47,6 +47,11 @@ pub(crate) async fn status(client: ClientArguments) -> Result<(), Failure> {
             return Err(Failure::new(why).next("d-engine doctor"));
         }
         Err(why) if view.lost_majority().is_some() => return Err(Failure::new(why).next("d-engine recover --help")),
+        Err(why)
+            if view.is_blocked_by_leader() || view.leader().is_some() && view.nodes.iter().all(|node| node.counts) =>
+        {
+            return Err(Failure::new(why).next("d-engine doctor"));
+        }
         Err(why) => return Err(Failure::new(why).next("d-engine serve …, for each member that is down")),
     }
     lasting_problem(&view).map_or(Ok(()), |why| Err(Failure::new(readable(why.as_bytes())).next("d-engine doctor")))

@@ -218,9 +218,15 @@ fn quorum(evidence: &Evidence) -> Vec<Finding> {
                 ];
             }
             let voters = view.nodes.iter().filter(|node| node.kind.as_deref().is_some_and(|kind| kind != "learner"));
-            let (short, running) = (voters.clone().any(is_short_of_space), voters.filter(|node| node.report.is_ok()));
-            if short && running.count() >= view.quorum() {
+            let is_quorum_running = voters.clone().filter(|node| node.report.is_ok()).count() >= view.quorum();
+            if is_quorum_running && voters.clone().any(is_short_of_space) {
                 return vec![finding.expected("a majority of the voters have room for more data").advice(FREE_SPACE)];
+            }
+            if view.is_blocked_by_leader() || view.leader().is_some() && voters.clone().all(|node| node.counts) {
+                let finding = finding.expected("the leader and a majority of the voters keep up with the log");
+                return vec![
+                    finding.advice("check the storage, network and load of the members that are not participating"),
+                ];
             }
             return vec![finding.advice(
                 "start the members that are down. If their data is permanently lost, rebuild the cluster from a \

@@ -43,6 +43,8 @@ struct State {
     /// A moving average of the duration of a read.
     typical: Duration,
     last_taken: Instant,
+    /// When a read last completed, or the pool last left its idle state.
+    last_progress: Instant,
 }
 
 /// Creates a job, which is skipped if its caller has gone.
@@ -59,7 +61,8 @@ pub(crate) fn job<T: Send + 'static>(read: impl FnOnce(&dyn StateMachine) -> T +
 impl ReadPool {
     pub(crate) fn new(machine: Arc<MachineHandle>, queue_len_max: usize) -> Arc<Self> {
         let (queue, threads, starting, typical) = Default::default();
-        let state = Mutex::new(State { queue, threads, starting, typical, last_taken: Instant::now() });
+        let now = Instant::now();
+        let state = Mutex::new(State { queue, threads, starting, typical, last_taken: now, last_progress: now });
         Arc::new(Self { machine, runtime: Handle::current(), queue_len_max, state })
     }
 
@@ -98,6 +101,12 @@ impl ReadPool {
         state.threads == state.starting
     }
 
+    /// How long reads have been running without any of them completing.
+    pub(crate) fn busy_for(&self) -> Duration {
+        let state = lock(&self.state);
+        if state.threads == state.starting { Duration::ZERO } else { state.last_progress.elapsed() }
+    }
+
     /// Uses the node's timer, because the caller may run on another executor.
     fn until<F: Future>(&self, until: tokio::time::Instant, future: F) -> Timeout<F> {
         let _within = self.runtime.enter();
@@ -126,6 +135,9 @@ impl ReadPool {
 
     fn serve(&self) {
         let (mut state, mut now) = (lock(&self.state), Instant::now());
+        if state.threads == state.starting {
+            state.last_progress = now;
+        }
         state.starting -= 1;
         while let Some(job) = state.queue.pop_front() {
             state.last_taken = now;
@@ -135,6 +147,7 @@ impl ReadPool {
             }
             let started = std::mem::replace(&mut now, Instant::now());
             state = lock(&self.state);
+            state.last_progress = now;
             // The cap keeps one preemption of this thread from starting many others.
             let took = (now - started).min(4 * state.typical + Duration::from_micros(8));
             state.typical = (7 * state.typical + took) / 8;

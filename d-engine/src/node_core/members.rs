@@ -193,9 +193,18 @@ pub(crate) fn successors(node: &NodeCore, status: &Status) -> Vec<PeerStatus> {
     peers
 }
 
+/// Whether a member could serve as the leader now.
+pub(crate) fn can_serve(report: &NodeReport) -> bool {
+    !is_impaired(report) && report.catching_up.is_none()
+}
+
+/// Whether a member has no lasting problem. Every member catches up after an election, so an older report of that means nothing.
 pub(crate) fn is_fit(report: &NodeReport) -> bool {
-    let cannot_execute = report.app.as_ref().is_some_and(|app| app.cannot_execute);
-    report.failure_kind.is_none() && !cannot_execute && !report.quota.is_some_and(|quota| quota.is_memory_short)
+    !is_impaired(report) && !report.quota.is_some_and(|quota| quota.is_memory_short)
+}
+
+fn is_impaired(report: &NodeReport) -> bool {
+    report.failure_kind.is_some() || report.app.as_ref().is_some_and(|app| app.cannot_execute)
 }
 
 /// Reads the stored facts at once, and returns the task that keeps the table up to date. A small, idle cluster is not polled.

@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod app;
 pub(crate) mod checks;
+mod handover;
 pub(crate) mod membership;
 pub(crate) mod revision_bump;
 mod runtime;
@@ -53,6 +54,7 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
     node.spawn(runtime::watch(weak()));
     node.spawn(availability::monitor(weak()));
     node.spawn(membership::priority::watch(weak()));
+    node.spawn(handover::watch(rounds()));
     node.spawn(quota::watch_own(rounds()));
     node.spawn(members::watch(node, dir.clone()));
     if revision_bump::awaits_jump(node) {

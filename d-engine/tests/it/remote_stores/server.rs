@@ -17,6 +17,8 @@ pub(super) enum Fault {
     Slow(Duration),
     /// Until [`Server::heal`].
     Hang,
+    /// The same, but the log keeps working.
+    HangData,
     Unavailable,
     /// The call takes effect, and its response is lost.
     Unconfirmed,
@@ -98,8 +100,11 @@ impl Server {
         }
         state.hanging += 1;
         let is_snapshot_scan = method == "kv.scan" && thread::current().name() == Some("kv-snapshot");
+        let is_data = method.starts_with("kv.") || method.starts_with("view.");
         let hangs = |state: &mut State| {
-            matches!(state.plan, Some((Fault::Hang, _))) || is_snapshot_scan && state.snapshot_scans == Some(0)
+            matches!(state.plan, Some((Fault::Hang, _)))
+                || is_data && matches!(state.plan, Some((Fault::HangData, _)))
+                || is_snapshot_scan && state.snapshot_scans == Some(0)
         };
         // The limit lets a failed test end.
         state = self.healed.wait_timeout_while(state, Duration::from_secs(60), hangs).unwrap().0;
@@ -116,7 +121,7 @@ impl Server {
         drop(state);
         match fault {
             Fault::Slow(time) => thread::sleep(time),
-            Fault::Hang => {}
+            Fault::Hang | Fault::HangData => {}
             // The file log rejects a repeated append.
             Fault::Unconfirmed if method != "log.persist_entries" => {
                 return Ok(Err(Error::unavailable(method, "no response")));

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use d_engine_api::{Reply, Result};
 use d_engine_kv::app::{Task, Work};
@@ -35,6 +35,8 @@ struct State {
     waiting: VecDeque<Job>,
     /// Whether the executor is waiting for a job.
     is_idle: bool,
+    /// When it took the batch that it is running.
+    busy_since: Option<Instant>,
     is_closed: bool,
     entries_in_flight: usize,
     bytes_in_flight: usize,
@@ -66,6 +68,7 @@ impl Jobs {
     /// Waits for the next batch. Returns `None` once the thread has been abandoned.
     pub(crate) fn take(&self, count_max: usize, thread: &Inside) -> Option<Vec<Job>> {
         let mut state = lock(&self.state);
+        state.busy_since.take_if(|_| !thread.is_abandoned());
         while state.waiting.is_empty() && !thread.is_abandoned() {
             state.is_idle = true;
             state = unpoisoned(self.changed.wait(state));
@@ -74,7 +77,16 @@ impl Jobs {
             state = unpoisoned(self.changed.wait_timeout(state, LINGER)).0;
         }
         let count = state.waiting.len().min(count_max);
-        (!thread.is_abandoned()).then(|| state.waiting.drain(..count).filter(is_wanted).collect())
+        if thread.is_abandoned() {
+            return None;
+        }
+        state.busy_since = Some(Instant::now());
+        Some(state.waiting.drain(..count).filter(is_wanted).collect())
+    }
+
+    /// How long the executor has been running its current batch.
+    pub(crate) fn busy_for(&self) -> Duration {
+        lock(&self.state).busy_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Waits until at most `bytes` are in flight, or the thread has been abandoned.
@@ -104,7 +116,10 @@ impl Jobs {
 
     /// Lets an idle thread notice that it has been abandoned.
     pub(crate) fn wake(&self) {
-        lock(&self.state).is_idle = false;
+        let mut state = lock(&self.state);
+        state.is_idle = false;
+        state.busy_since = None;
+        drop(state);
         self.changed.notify_all();
     }
 

@@ -24,7 +24,8 @@ use crate::util::sync::lock;
 const WARY_FOR: Duration = Duration::from_secs(20);
 /// How long a former leader waits for the outcomes of its entries.
 const DRAIN_MAX: Duration = Duration::from_millis(500);
-const HAND_OVER_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a leader that cannot run commands keeps them waiting for its successor.
+const HANDOVER_WAIT: Duration = Duration::from_secs(2);
 
 /// Runs until it is aborted, so that the calls in flight can finish during a shutdown.
 pub(crate) async fn supervise(node: Arc<NodeCore>) {
@@ -57,22 +58,25 @@ impl Supervisor<'_> {
     }
 
     async fn watch_commands(&self) {
-        let (mut leadership, mut hand_over_at) = (self.node.view.leadership(), Instant::now());
+        let mut leadership = self.node.view.leadership();
+        let mut unable_since = None;
         loop {
             let term = leadership.borrow_and_update().term;
             // The read makes a new leader apply all earlier entries first.
             if self.node.leads() && self.app.is_on_leader() && self.node.confirm_read(false).await.is_ok() {
                 let Err(why) = self.lead(term).await else { continue };
+                // If another voter takes over, the callers submit their commands there.
+                let since = *unable_since.get_or_insert_with(Instant::now);
+                if timeout(HANDOVER_WAIT.saturating_sub(since.elapsed()), leadership.changed()).await.is_ok() {
+                    continue;
+                }
                 let error = ClientError::unavailable(format!(
                     "the leader, node {}, cannot run commands: {why}",
                     self.node.id()
                 ));
                 self.threads.jobs.drain().for_each(|responder| _ = responder.send(Err(error.clone())));
-                if Instant::now() >= hand_over_at {
-                    self.hand_over().await;
-                    hand_over_at = Instant::now() + HAND_OVER_INTERVAL;
-                }
             } else {
+                unable_since = None;
                 drop(self.threads.jobs.drain());
             }
             let _ = timeout(CHECK_INTERVAL, leadership.changed()).await;
@@ -142,24 +146,6 @@ impl Supervisor<'_> {
                     break;
                 }
             }
-        }
-    }
-
-    /// Transfers the leadership, but only to a healthy voter that says that it can run commands.
-    async fn hand_over(&self) {
-        let (node, status) = (self.node, self.node.view.status());
-        let reports =
-            join_all(members::successors(node, &status).iter().map(|peer| members::fetch(node, peer.node))).await;
-        let able =
-            reports.into_iter().flatten().find(|report| report.app.as_ref().is_some_and(|app| !app.cannot_execute));
-        if let Some(to) = able.map(|report| report.status.node) {
-            let is_done = node.transfer(to, node.deadline()).await.is_ok();
-            tracing::warn!(
-                node = node.id(),
-                to,
-                is_done,
-                "transferring leadership, because this node cannot run commands"
-            );
         }
     }
 }

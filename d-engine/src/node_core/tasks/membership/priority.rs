@@ -188,7 +188,7 @@ impl Priorities {
         let own = core.config.raft.leader_priority;
         for to in self.candidates(own, Instant::now()) {
             let report = members::fetch(core, to).await.filter(|it| members::is_fit(it) && priority(it) > own);
-            if report.is_some_and(|it| it.status.readiness(status.commit).is_ok() && it.catching_up.is_none()) {
+            if report.is_some_and(|it| it.status.readiness(status.commit).is_ok() && members::can_serve(&it)) {
                 self.hand_over(core, to, status.term).await;
                 break;
             }

@@ -1,0 +1,206 @@
+//! A leader that cannot serve hands over to a voter that can.
+//!
+//! Slowness is judged only by comparison: if all stores are equally slow, an election gains nothing. The consensus core makes the
+//! same comparison for the log, which it can measure without the members' reports.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use d_engine_api::NodeReport;
+use d_engine_core::KvCommand;
+use d_engine_core::command::KvTxn;
+use d_engine_raft::{NodeId, Status, has_quorum};
+use futures_util::future::join_all;
+use tokio::time::Instant;
+
+use crate::node_core::tasks::Rounds;
+use crate::node_core::{NodeCore, members};
+use crate::transport::Attempt;
+
+const INTERVAL: Duration = Duration::from_millis(250);
+/// The pause after a failed transfer, during which no writes were accepted.
+const TRANSFER_PAUSE: Duration = Duration::from_secs(5);
+/// An entry or a read is late after this fraction of the stall limit: 1 s by default.
+const LATE_DIVISOR: u32 = 4;
+
+/// Why a leader cannot serve.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Obstacle {
+    /// Its writes are blocked, or its disk is nearly full.
+    Storage,
+    Application,
+    /// It has stalled, or is catching up.
+    Lag,
+}
+
+pub(super) async fn watch(rounds: Rounds) {
+    let mut race: Option<Race> = None;
+    let mut probe_at = Instant::now();
+    while let Some(node) = rounds.after(INTERVAL).await {
+        let status = node.view.status();
+        let successors = members::successors(&node, &status);
+        if successors.is_empty() {
+            race = None;
+            continue;
+        }
+        let stall_limit = node.config.stall_limit();
+        let late = stall_limit / LATE_DIVISOR;
+        if Instant::now() >= probe_at && node.applied() >= status.last.index && is_reader_late(&node, late) {
+            probe_stores(&node);
+            probe_at = Instant::now() + stall_limit;
+        }
+        race.take_if(|race| node.applied() >= race.index);
+        let race = race.get_or_insert_with(|| Race::new(status.commit, Instant::now()));
+        if race.since.elapsed() < late && matches!(Obstacle::of(&node), None | Some(Obstacle::Lag)) {
+            continue;
+        }
+
+        // Equal members get into trouble together, so an older report proves nothing.
+        let reports = join_all(successors.iter().map(|peer| members::fetch(&node, peer.node))).await;
+        let reports: Vec<&NodeReport> = reports.iter().flatten().map(|report| &**report).collect();
+        reports.iter().for_each(|report| race.observe(report.status.node, report.status.applied, Instant::now()));
+        let Some(obstacle) = Obstacle::of(&node) else { continue };
+        let is_faster = |voter| node.applied() < race.index && race.is_won_by(voter, Instant::now(), stall_limit);
+        if let Some(to) = choose(obstacle, &status, &reports, is_faster)
+            && node.view.status().term == status.term
+            && !hand_over(&node, to, obstacle).await
+        {
+            drop(node);
+            tokio::time::sleep(TRANSFER_PAUSE).await;
+        }
+    }
+}
+
+impl Obstacle {
+    fn of(node: &NodeCore) -> Option<Self> {
+        let threads = node.app.as_ref().and_then(|app| app.threads.as_ref());
+        if node.view.status().full.is_some() || node.space_shortage().is_some() {
+            Some(Self::Storage)
+        } else if threads.is_some_and(|threads| threads.check_executes().is_err()) {
+            Some(Self::Application)
+        } else {
+            (node.view.stall().is_some() || node.catching_up().is_some()).then_some(Self::Lag)
+        }
+    }
+
+    fn reason(self) -> &'static str {
+        match self {
+            Self::Storage => "it cannot store more data",
+            Self::Application => "it cannot run the application's commands",
+            Self::Lag => "it does not apply entries in time",
+        }
+    }
+}
+
+/// Whether reads, or the commands of an application, have made no progress for `late`.
+fn is_reader_late(node: &NodeCore, late: Duration) -> bool {
+    let threads = node.app.as_ref().and_then(|app| app.threads.as_ref());
+    node.reads.busy_for() >= late || threads.is_some_and(|threads| threads.jobs.busy_for() >= late)
+}
+
+/// Makes every replica use its store, without changing any key. Requests that hang in a read append nothing to the log, so the
+/// replicas could not be compared otherwise.
+fn probe_stores(node: &NodeCore) {
+    if node.is_key_value {
+        // Only the time that each replica takes to apply it matters.
+        drop(node.events.propose_unbounded(KvCommand::Txn(KvTxn::default()).encode()));
+    }
+}
+
+/// Returns the first voter that can serve, if it can also be elected. A failed election would stop the reads too.
+fn choose(
+    obstacle: Obstacle,
+    status: &Status,
+    reports: &[&NodeReport],
+    is_faster: impl Fn(NodeId) -> bool,
+) -> Option<NodeId> {
+    let can_store = |voter| match voter == status.node {
+        true => obstacle != Obstacle::Storage,
+        false => reports.iter().any(|report| report.status.node == voter && report.failure_kind.is_none()),
+    };
+    let mut able = reports.iter().filter(|report| members::can_serve(report)).map(|report| report.status.node);
+    able.find(|voter| obstacle != Obstacle::Lag || is_faster(*voter))
+        .filter(|_| has_quorum(&status.membership, can_store))
+}
+
+/// Returns false if this node is still the leader.
+async fn hand_over(core: &NodeCore, to: NodeId, obstacle: Obstacle) -> bool {
+    let node = core.id();
+    let why = obstacle.reason();
+    tracing::warn!(node, to, "this node is transferring leadership, because {why}");
+    let result = core.transfer(to, core.deadline()).await;
+    match &result {
+        Ok(Attempt::Done(_)) => core.view.events.note(format!("node {node} handed over to node {to}, because {why}")),
+        Ok(Attempt::NotLeader) => {}
+        Err(error) => tracing::warn!(node, to, %error, "cannot transfer leadership; will retry"),
+    }
+    result.is_ok()
+}
+
+/// Measures how long the voters take to apply a committed entry, until the leader has applied it.
+struct Race {
+    index: u64,
+    since: Instant,
+    finished_after: BTreeMap<NodeId, Duration>,
+}
+
+impl Race {
+    fn new(index: u64, since: Instant) -> Self {
+        Self { index, since, finished_after: BTreeMap::new() }
+    }
+
+    fn observe(&mut self, voter: NodeId, applied: u64, now: Instant) {
+        if applied >= self.index {
+            self.finished_after.entry(voter).or_insert(now - self.since);
+        }
+    }
+
+    /// Whether the leader has taken three times as long as `voter`. Equal stores differ by a factor of up to two, because they
+    /// batch entries differently. The lead is capped for a voter that has recovered from a long, shared outage.
+    fn is_won_by(&self, voter: NodeId, now: Instant, stall_limit: Duration) -> bool {
+        self.finished_after.get(&voter).is_some_and(|&time| now - self.since >= time + time.min(stall_limit) * 2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use d_engine_api::{AppReport, FailureKind, NodeStatus};
+    use d_engine_core::{ClusterSettings, Member, MemberKind, Membership};
+    use d_engine_raft::{Boot, Config, Raft, Restored};
+
+    use super::*;
+
+    #[test]
+    fn only_a_clear_lead_wins_the_race() {
+        let start = Instant::now();
+        let won_after = |finishes_after: u64| {
+            let mut race = Race::new(10, start);
+            (1..100).find(|&second| {
+                let now = start + Duration::from_secs(second);
+                race.observe(2, if second < finishes_after { 9 } else { 10 }, now);
+                race.is_won_by(2, now, Duration::from_secs(4))
+            })
+        };
+        assert_eq!([1, 4, 60, 100].map(won_after), [Some(3), Some(12), Some(68), None]);
+    }
+
+    #[test]
+    fn a_successor_can_serve_and_can_be_elected() {
+        let boot = Boot { seed: 1, incarnation: 1, cluster: 1 };
+        let raft = Raft::new(Config::new(1, ""), Restored::default(), boot, Duration::ZERO).unwrap();
+        let mut status = raft.status(Duration::ZERO);
+        let voters = (1..=3).map(|node| Member::new(node, 1, "", MemberKind::Voter)).collect();
+        status.membership = Membership::new(1, voters, ClusterSettings::default());
+        let chosen = |are_faster: bool, change_second: fn(&mut NodeReport)| {
+            let [mut second, third] = [2, 3].map(|node| NodeReport::new(NodeStatus { node, ..NodeStatus::default() }));
+            change_second(&mut second);
+            [Obstacle::Storage, Obstacle::Application, Obstacle::Lag]
+                .map(|obstacle| choose(obstacle, &status, &[&second, &third], |_| are_faster))
+        };
+        assert_eq!(chosen(true, |_| ()), [Some(2); 3]);
+        assert_eq!(chosen(false, |_| ()), [Some(2), Some(2), None]);
+        assert_eq!(chosen(true, |it| it.catching_up = Some(String::new())), [Some(3); 3]);
+        assert_eq!(chosen(true, |it| it.app.insert(AppReport::default()).cannot_execute = true), [Some(3); 3]);
+        assert_eq!(chosen(true, |it| it.failure_kind = Some(FailureKind::DiskFull)), [None, Some(3), Some(3)]);
+    }
+}
