@@ -201,6 +201,12 @@ pub(super) const ACCIDENTS: &[Accident] = &[
         ..PLAIN
     },
     Accident {
+        name: "stalled-data",
+        begin: Each(|machine| machine.switches.set(Switch::StalledData, 1)),
+        end: Each(|machine| machine.switches.set(Switch::StalledData, 0)),
+        ..PLAIN
+    },
+    Accident {
         name: "read-only",
         begin: Each(|machine| machine.switches.set(Switch::ReadOnly, 1)),
         end: Each(|machine| machine.switches.set(Switch::ReadOnly, 0)),

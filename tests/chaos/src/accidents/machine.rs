@@ -142,7 +142,8 @@ impl Machine {
 
     /// Like [`Machine::kill`], but lets the node shut down if it can.
     pub(super) fn stop(&mut self) -> io::Result<()> {
-        let can_shut_down = !self.is_frozen && !self.switches.is_on(Switch::Stalled);
+        let can_shut_down =
+            !self.is_frozen && !self.switches.is_on(Switch::Stalled) && !self.switches.is_on(Switch::StalledData);
         if let Some(process) = self.process.as_mut().filter(|_| can_shut_down) {
             process.terminate();
             let started = Instant::now();

@@ -29,6 +29,8 @@ pub(super) enum Switch {
     OverQuota,
     /// Writes and fsyncs block.
     Stalled,
+    /// Reads, writes and fsyncs of the key-value data block, while the log keeps working.
+    StalledData,
     /// Seconds that are added to the wall clock.
     ClockOffset,
     /// The machine that [`MEMBERS`] lists first.
