@@ -20,6 +20,9 @@ pub(super) struct SalvageArguments {
     /// Uses a data directory although a consistency check has found that its state differs from the majority's
     #[arg(long)]
     allow_diverged: bool,
+    /// Falls back to the newest snapshot if the node's database is gone. Writes after that snapshot are lost
+    #[arg(long)]
+    allow_lost_store: bool,
     #[command(flatten)]
     options: OptionArguments,
 }
@@ -46,19 +49,29 @@ pub(super) async fn open_stopped(
     let options = arguments.options.load(engine)?;
     let mut salvage = SalvageOptions::default();
     salvage.allow_diverged = arguments.allow_diverged;
+    salvage.allow_lost_store = arguments.allow_lost_store;
     if let Purpose::Recovery { node } = purpose {
         salvage.node = node;
     }
     let is_away =
         |error: &Error| error.is_unavailable() || matches!(error, Error::Backend(it) if !it.is::<StartupError>());
+    let may_be_lost = |error: &Error| is_away(error) || matches!(error, Error::Invalid { .. });
     let opened = match open_or_salvage(dir, engine, options, salvage).await {
+        // An outage, a wrong password and the URL of another database all look like a loss.
+        Err(error) if !salvage.allow_lost_store && server_error(engine, &error).is_some_and(may_be_lost) => {
+            let why = format!(
+                "{error}. If the store is permanently lost, pass --allow-lost-store to give up the writes after the newest snapshot"
+            );
+            return Err(Failure::new(why).next("d-engine config explain storage.options"));
+        }
         Err(error) if server_error(engine, &error).is_some_and(is_away) => {
-            // An archive replaces nothing. A recovery must not give up the log because of what may be a short outage.
+            // A recovery needs a server for the new stores.
             if purpose != Purpose::Archive {
                 let why = format!(
                     "{error}. If the store is gone, point this command at an empty one, or save the newest snapshot"
                 );
-                return Err(Failure::new(why).next(format!("d-engine snapshot save --dir {} FILE", dir.display())));
+                return Err(Failure::new(why)
+                    .next(format!("d-engine snapshot save --allow-lost-store --dir {} FILE", dir.display())));
             }
             print_error(error);
             salvage.skip_stores = true;
@@ -87,8 +100,12 @@ async fn open_or_salvage(
                 print_error(error.cause())
             }
             Err(error) if error.is_incomplete() => print_error(Remedy::strip(&error.to_string())),
-            // The server may lack the store. If an option is wrong instead, the salvage fails too.
-            Err(error) if matches!(server_error(engine, &error), Some(Error::Invalid { .. })) => print_error(error),
+            // The server may lack the store.
+            Err(error)
+                if salvage.allow_lost_store && matches!(server_error(engine, &error), Some(Error::Invalid { .. })) =>
+            {
+                print_error(error)
+            }
             opened => return opened,
         }
     }

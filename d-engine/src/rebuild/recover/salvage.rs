@@ -43,6 +43,8 @@ pub struct SalvageOptions {
     /// Opens none of the directory's stores, for when their server is gone. The state then comes from a snapshot, and from the log if
     /// that is in files. To save an archive, `open` may use any backend.
     pub skip_stores: bool,
+    /// Continues without a store that its server does not have. By default that is an error, because `open` may use the wrong database.
+    pub allow_lost_store: bool,
 }
 
 /// What [`Survivor::salvage`] could read.
@@ -88,8 +90,7 @@ impl Survivor {
             let lock = lock(&dir.join(LOG).join("LOCK"), &dir).map_err(failed)?;
             let scratch = Scratch::create(parent(&dir)).or_else(|_| Scratch::create(&dir));
             let scratch = scratch.or_else(|_| Scratch::create(&std::env::temp_dir())).map_err(failed)?;
-            Salvage { dir, open: Arc::new(open), runtime, scratch, skips_stores: options.skip_stores }
-                .run(options, lock)
+            Salvage { dir, open: Arc::new(open), runtime, scratch, options }.run(lock)
         })
         .await
     }
@@ -120,11 +121,11 @@ struct Salvage {
     open: Arc<OpenStores>,
     runtime: Handle,
     scratch: Scratch,
-    skips_stores: bool,
+    options: SalvageOptions,
 }
 
 impl Salvage {
-    fn run(self, options: SalvageOptions, lock: Option<FileLock>) -> Result<Survivor, RebuildError> {
+    fn run(self, lock: Option<FileLock>) -> Result<Survivor, RebuildError> {
         let mut log = self.log().map_err(failed)?;
         let hard_state = log.hard_state();
         let identity = hard_state.and_then(|state| state.identity).filter(|identity| identity.formed);
@@ -139,7 +140,7 @@ impl Salvage {
         let snapshot = self.install_newest_snapshot(&stores, identity, &mut memberships).map_err(failed)?;
         let is_lost = stores.machine.last_applied().index == 0 && log.entries(1, 1).map_err(failed)?.is_empty();
         let unverified =
-            if is_lost && !self.skips_stores { self.unverified_state(cluster).map_err(failed)? } else { None };
+            if is_lost && !self.options.skip_stores { self.unverified_state(cluster).map_err(failed)? } else { None };
         let (is_unverified, stores) = (unverified.is_some(), unverified.unwrap_or(stores));
         let machine = Arc::clone(&stores.machine);
         let base = machine.last_applied();
@@ -170,7 +171,7 @@ impl Salvage {
         let mut membership =
             before.or(memberships.first()).map(|(_, it)| it.clone()).unwrap_or_else(|| unknown(identity));
         let only_member = (membership.members.len() == 1).then(|| membership.members[0].node);
-        let node = identity.map(|identity| identity.node).or(options.node).or(only_member).unwrap_or(0);
+        let node = identity.map(|identity| identity.node).or(self.options.node).or(only_member).unwrap_or(0);
         let configuration = Configuration { index: applied.index, membership: membership.clone() };
         // The newest membership has the address that the node had last.
         membership = memberships.pop().map_or(membership, |(_, newest)| newest);
@@ -278,7 +279,7 @@ impl Salvage {
 
     /// Opens new stores in which the files that `is_wanted` are copies. Returns `None` if they are too damaged, or gone.
     fn open_copy(&self, name: &str, is_wanted: impl Fn(&str) -> bool) -> Result<Option<(NodeStores, PathBuf)>, Error> {
-        if self.skips_stores {
+        if self.options.skip_stores {
             return Ok(None);
         }
         let to = self.scratch.subdirectory(name)?;
@@ -303,7 +304,11 @@ impl Salvage {
         });
         match opened {
             // The same options have just opened new stores, so the server works, but does not have this one.
-            Err(Error::Invalid { .. }) if !label_of(&to)?.is_some_and(|name| traces::is_local(&name)) => Ok(None),
+            Err(Error::Invalid { .. })
+                if self.options.allow_lost_store && !label_of(&to)?.is_some_and(|name| traces::is_local(&name)) =>
+            {
+                Ok(None)
+            }
             opened => opened,
         }
     }

@@ -156,10 +156,18 @@ async fn a_snapshot_is_salvaged_when_its_server_is_gone() {
     node.shutdown().await.unwrap();
     gone.crash().unwrap();
 
-    run(&gone, dir.path(), "snapshot save --dir node archive");
+    let run_with_consent = |server: &Server, arguments: &str| {
+        let mut command = Command::new(PROGRAM);
+        let output =
+            command.current_dir(dir.path()).env(URL, server.url()).args(arguments.split(' ')).output().unwrap();
+        let refusal = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && refusal.contains("--allow-lost-store"), "{arguments}: {refusal}");
+        run(server, dir.path(), &format!("{arguments} --allow-lost-store"));
+    };
+    run_with_consent(&gone, "snapshot save --dir node archive");
     let new = Server::start().unwrap();
     run(&new, dir.path(), "snapshot restore archive --dir restored --node-id 1 --members 1=127.0.0.1:1");
-    run(&new, dir.path(), "recover --force-new-cluster node --yes");
+    run_with_consent(&new, "recover --force-new-cluster node --yes");
     for name in ["restored", "node"] {
         assert!(start(&new, name).await.get("key").await.unwrap().value.is_some(), "{name}");
     }
