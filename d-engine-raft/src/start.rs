@@ -150,7 +150,7 @@ const ADVICE: &str = "Nothing was changed. Do not restore an older copy of the d
 /// Advice for a log that may still exist elsewhere.
 const LOG_ADVICE: &str = "Mount the log's volume or connect its database, and start the node again. If the log is lost, \
     set repair.automatic = true, or empty the data directory and run `d-engine member replace`. If no majority is left, \
-    salvage the state with `d-engine recover`";
+    salvage the state with `d-engine recover`. If the node crashed during its first start and never had data, empty the directory";
 
 /// The reason why a node cannot start from its data directory. The directory has not been changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -24,6 +24,14 @@ pub(super) async fn check(config: &NodeConfig) -> Result<(), Failure> {
     failures.extend(super::etcd::check(config).err());
     let Some(first) = failures.first() else {
         print(format_args!("{} can start: {}", name(config), plan(config)));
+        let dir = &config.node.data_dir;
+        if let Ok(Some(Engine::Other(engine))) = engine_of(dir)
+            && !dir.join("log").join("log_state").exists()
+        {
+            warn(format_args!(
+                "WARNING: the contents of the log ({engine}) were not checked; only a start detects lost entries"
+            ));
+        }
         return Ok(());
     };
     let why = match failures.len() {

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use d_engine_core::{HardState, LogSummary};
+use d_engine_core::{HardState, LogId, LogSummary};
 use d_engine_raft::StartError;
 
 use super::volume;
@@ -82,6 +82,13 @@ pub(crate) fn check_progress(
         Some(why) => Err(StartError::LogIncomplete { why }.into()),
         None => Ok(()),
     }
+}
+
+/// Refuses an older copy of the log, which ends at `last`. After a crash, the state may be too old to reveal it.
+pub(crate) fn check_reaches_snapshot(dir: &Path, last: LogId, snapshot: Option<LogId>) -> Result<(), StartError> {
+    let Some(at) = snapshot.filter(|at| at.index > last.index) else { return Ok(()) };
+    let why = format!("the log ends at entry {last}, but a snapshot in {} includes entry {at}", dir.display());
+    Err(StartError::LogIncomplete { why })
 }
 
 /// Whether the subdirectory `store` is missing or empty. An unreadable one is neither.

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use d_engine_api::PartNames;
 use d_engine_core::command::unix_time_ms;
 use d_engine_core::{Error, HardState, LogStore, LogSummary, MetaStore, StateMachine};
-use d_engine_raft::{Boot, Driver, Input, Restored, Resume, StartError};
+use d_engine_raft::{Boot, Driver, Input, Restored, Resume};
 use tokio::runtime::Handle;
 
 use super::belonging::claim_state;
 use crate::apply::access_floor::AccessFloor;
 use crate::apply::snapshots::Label;
 use crate::damage::{Marker, Stage, reached, unless_panic};
-use crate::data_dir::{cluster_id, machine_name};
+use crate::data_dir::{cluster_id, machine_name, traces};
 use crate::error::StartupStep;
 use crate::snapshots::store::{Configuration, Record, SnapshotStore, volatile};
 use crate::util::clock::Clock;
@@ -84,7 +84,7 @@ pub(crate) fn recover(
         }
         restored.check(&raft)?;
         if !stores.log.is_in_doubt() {
-            check_reaches_snapshot(dir, &restored)?;
+            traces::check_reaches_snapshot(dir, restored.log.last, restored.snapshot.as_ref().map(|(at, _)| *at))?;
         }
         let access_floor =
             Arc::new(super::access_replay::restore(config, stores, &mut restored, &names, stage, runtime));
@@ -106,14 +106,6 @@ pub(crate) fn recover(
             tracing::warn!(%error, "the state machine did not stop cleanly");
         }
     })
-}
-
-/// Refuses an older copy of the log. After a crash, the state may be too old to reveal it.
-fn check_reaches_snapshot(dir: &Path, restored: &Restored) -> Result<(), StartError> {
-    let last = restored.log.last;
-    let Some((at, _)) = restored.snapshot.as_ref().filter(|(at, _)| at.index > last.index) else { return Ok(()) };
-    let why = format!("the log ends at entry {last}, but a snapshot in {} includes entry {at}", dir.display());
-    Err(StartError::LogIncomplete { why })
 }
 
 fn open_snapshots(config: &NodeConfig, is_volatile: bool, cluster: u128) -> Result<SnapshotStore, StartupError> {

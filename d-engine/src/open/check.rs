@@ -13,6 +13,8 @@ use crate::data_dir::identity_file::{Expected, check_cluster};
 use crate::data_dir::traces::{self, Log};
 use crate::error::StartupStep;
 use crate::file_names::{INCOMING, SNAPSHOTS};
+use crate::snapshots::store::Record;
+use crate::snapshots::store::check::{is_installing, stored};
 use crate::util::fs::{io_error, parent};
 use crate::{NodeConfig, StartupError};
 
@@ -71,6 +73,9 @@ fn directory(parts: &Parts, config: &NodeConfig) -> Result<(), StartupError> {
         }
         let is_in_doubt = found.segments.iter().any(|segment| segment.has_damaged_tail);
         traces::check_progress(dir, found.hard_state, log, is_in_doubt)?;
+        if !is_in_doubt && let Some(identity) = found.hard_state.and_then(|state| state.identity) {
+            traces::check_reaches_snapshot(dir, log.last, newest_snapshot(dir, identity.cluster))?;
+        }
         if log.purged.index > 0 && traces::has_no_files(dir, SNAPSHOTS) && !dir.join(INCOMING).exists() {
             return Err(StartError::SnapshotLost { purged: log.purged, snapshot: LogId::default() }.into());
         }
@@ -84,6 +89,16 @@ fn directory(parts: &Parts, config: &NodeConfig) -> Result<(), StartupError> {
         Some(identity) => check_cluster(dir, identity.cluster, expected.as_ref()),
         None => Ok(()),
     }
+}
+
+/// Returns the last entry of the newest snapshot of `cluster`, unless an interrupted installation may still advance the log.
+fn newest_snapshot(dir: &Path, cluster: u128) -> Option<LogId> {
+    let snapshots = stored(&dir.join(SNAPSHOTS));
+    if snapshots.iter().any(|path| is_installing(path)) {
+        return None;
+    }
+    let records = snapshots.iter().filter_map(|path| Record::load(path).ok());
+    records.filter(|record| record.metadata.cluster == cluster).map(|record| record.at()).max_by_key(|at| at.index)
 }
 
 /// Whether a directory can be written, or made.
