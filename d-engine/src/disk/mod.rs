@@ -13,7 +13,7 @@ pub(crate) mod shortage;
 pub(crate) mod writer;
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use d_engine_core::{Entry, Error, LogId, LogStore, MetaStore};
 use d_engine_raft::{Input, Write};
@@ -30,6 +30,8 @@ use crate::util::queue::{Queue, Sleep};
 
 /// Bytes of entries that are appended by one call, at most; a single larger write is appended alone.
 const APPENDED_LEN_MAX: usize = 64 << 20;
+/// How often a node that keeps writing after a storage failure updates its recorded progress.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Writes on their way to the disk; bounded, because the consensus core bounds the entries that are not applied.
 pub(crate) type DiskQueue = Queue<DiskJob>;
@@ -67,6 +69,7 @@ pub(crate) struct Disk {
     unflushed: bool,
     /// The entry at which the log ends once it is flushed, if that has changed.
     last: Option<LogId>,
+    progress_refreshed: Instant,
     work: Arc<Work>,
     snapshots: Arc<SnapshotStore>,
     delay: DiskDelay,
@@ -89,6 +92,7 @@ impl Disk {
             appended_len: 0,
             unflushed: false,
             last: None,
+            progress_refreshed: Instant::now(),
             work,
             snapshots,
             delay,
@@ -174,8 +178,9 @@ impl Disk {
         }
         self.flush(space)?;
         // The node acknowledges writes until it has stopped.
-        if journal.is_marked() {
+        if journal.is_marked() || self.progress_refreshed.elapsed() >= REFRESH_INTERVAL {
             journal.progress.refresh();
+            self.progress_refreshed = Instant::now();
         }
         Ok(())
     }

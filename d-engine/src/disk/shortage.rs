@@ -34,6 +34,10 @@ pub(crate) fn retry_while_short<T>(
                 }
                 if refused % REPORT_EVERY == 0 {
                     events.report_shortage(error);
+                    if error.is_unavailable() {
+                        // The node may be killed during the outage, and the store may return without its last writes.
+                        events.journal().progress.try_to_record();
+                    }
                 }
                 refused += 1;
                 std::thread::sleep(INTERVAL);

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use d_engine::file::FileStorageEngine;
@@ -23,6 +24,19 @@ struct Outage(OnceLock<Failure>);
 impl Fault for Outage {
     fn at(&self, step: Step) -> Result<(), Error> {
         self.0.get().filter(|_| matches!(step, Step::Append | Step::SaveHardState)).map_or(Ok(()), |it| Err(it()))
+    }
+}
+
+/// Makes the store unavailable for one append.
+#[derive(Default)]
+struct BriefOutage(AtomicBool);
+
+impl Fault for BriefOutage {
+    fn at(&self, step: Step) -> Result<(), Error> {
+        if matches!(step, Step::Append) && self.0.swap(false, Ordering::Relaxed) {
+            return Err(Error::unavailable("appending", "connection refused"));
+        }
+        Ok(())
     }
 }
 
@@ -114,4 +128,40 @@ async fn a_member_that_has_lost_writes_elects_nobody_and_rejoins() {
     until("the rejoin is recorded", || !second.report().repairs.is_empty()).await;
     assert!(has(&second, "late").await && second.status().incarnation != incarnation);
     shut_down([first, second, third]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_outage_records_the_progress_and_later_writes_update_it() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("node");
+    shut_down([ready(builder(NodeConfig::for_dir(&dir))).await]).await;
+    let fault = Arc::<BriefOutage>::default();
+    let engine = FaultyEngine { engine: FileStorageEngine::open(dir.join("log")).unwrap(), fault: Arc::clone(&fault) };
+    let node = ready(builder(NodeConfig::for_dir(&dir)).storage_engine(Arc::new(engine))).await;
+    fault.0.store(true, Ordering::Relaxed);
+    eventually(|| node.put("during", "x")).await;
+    let recorded = || fs::read(dir.join("PROGRESS")).unwrap();
+    let first = recorded();
+    tokio::time::sleep(std::time::Duration::from_millis(1100)).await;
+    eventually(|| node.put("after", "x")).await;
+    assert_ne!(recorded(), first);
+    shut_down([node]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_check_refuses_a_log_that_is_older_than_a_snapshot() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("node");
+    let config = || NodeConfig::for_dir(&dir);
+    shut_down([ready(builder(config())).await]).await;
+    copy_dir(&dir.join("log"), &dir.with_file_name("standby")).unwrap();
+    let node = ready(builder(config())).await;
+    eventually(|| node.put("late", "x")).await;
+    node.snapshot().await.unwrap();
+    shut_down([node]).await;
+    assert!(builder(config()).check().await.is_empty());
+
+    fail_over(&dir);
+    let refusal = builder(config()).check().await[0].to_string();
+    assert!(refusal.contains("but a snapshot in"), "{refusal}");
 }
