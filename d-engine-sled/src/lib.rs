@@ -33,6 +33,7 @@
 
 mod backend;
 mod database;
+mod descending;
 mod engine;
 mod generation;
 mod journal;

@@ -225,6 +225,7 @@ fn open_state(log: &Tree, database: &Database) -> Result<State> {
         let place = database.place("the first entry of the log is missing");
         return Err(Error::Corrupt { place, indexes: Some(state.purged.index + 1..=state.purged.index + 1) });
     }
+    // The fault that `descending` avoids needs four 0xff bytes in an index, before its last byte. That takes about 2^40 entries.
     let last = live.next_back().transpose().map_err(reading)?.unwrap_or(first).0;
     let mut index = [0; 8];
     index.copy_from_slice(&last[9..]);
