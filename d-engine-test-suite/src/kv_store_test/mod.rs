@@ -83,6 +83,7 @@ macro_rules! __kv_store_laws {
                 two_directories_are_independent
                 random_histories_match_the_model
                 sizes_up_to_the_limits_are_stored
+                scans_cross_pages_with_any_keys
                 reclaiming_space_changes_nothing
                 a_checkpoint_keeps_its_contents
                 concurrent_calls_match_the_model

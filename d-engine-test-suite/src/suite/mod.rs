@@ -53,9 +53,10 @@ pub trait Suite<B: Sync> {
 }
 
 /// The laws that follow the basic ones. Once a law has failed, they would only find the same fault in a more complex case.
-const SEARCHES: [&str; 5] = [
+const SEARCHES: [&str; 6] = [
     "random_histories_match_the_model",
     "sizes_up_to_the_limits_are_stored",
+    "scans_cross_pages_with_any_keys",
     "reclaiming_space_changes_nothing",
     "a_checkpoint_keeps_its_contents",
     "concurrent_calls_match_the_model",

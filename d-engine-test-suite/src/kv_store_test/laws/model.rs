@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 
 use super::{KvStoreBuilder, fresh};
-use crate::kv_store_test::reference::{Store, checkpoints, histories, races, reclaim, sizes};
+use crate::kv_store_test::reference::{Store, checkpoints, histories, key_shapes, races, reclaim, sizes};
 use crate::model::{Checked, Place};
 use crate::reopen::open_again;
 use crate::suite::law::{LawResult, Why};
@@ -16,6 +16,11 @@ pub async fn random_histories_match_the_model<B: KvStoreBuilder>(builder: &B) ->
 /// The store holds keys and values of every length up to its limits, and large batches. `memory_bytes` follows the contents.
 pub async fn sizes_up_to_the_limits_are_stored<B: KvStoreBuilder>(builder: &B) -> LawResult {
     sizes::check(builder).await
+}
+
+/// Scans in both directions work across many pages of integer keys, long shared prefixes, and runs of `0x00` and `0xff`.
+pub async fn scans_cross_pages_with_any_keys<B: KvStoreBuilder>(builder: &B) -> LawResult {
+    key_shapes::check(builder).await
 }
 
 /// A read that overlaps any write sees the store before or after it, a scrub finds no damage, and a flush loses no write.

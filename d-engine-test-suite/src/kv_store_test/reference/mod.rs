@@ -2,6 +2,7 @@
 
 pub(super) mod checkpoints;
 pub(super) mod histories;
+pub(super) mod key_shapes;
 pub(super) mod races;
 pub(super) mod reclaim;
 mod revisions;
