@@ -130,13 +130,6 @@ impl Database {
         self.db()?.open_tree(name).map_err(|error| self.error(&format!("opening the tree {name}"), error))
     }
 
-    pub(crate) fn drop_tree(&self, name: &str) -> Result<()> {
-        self.db()?
-            .drop_tree(name)
-            .map(drop)
-            .map_err(|error| self.poison(self.error(&format!("removing the tree {name}"), error)))
-    }
-
     /// The names of all trees that are text; sled's own is called otherwise.
     pub(crate) fn tree_names(&self) -> Result<Vec<String>> {
         Ok(self.db()?.tree_names().iter().filter_map(|name| String::from_utf8(name.to_vec()).ok()).collect())

@@ -19,7 +19,6 @@ const CHUNK_BYTES: usize = 2 << 10;
 const REFERENCE: &[u8] = b"\xff\0d-engine-chunks\x01";
 
 pub(crate) struct Generation {
-    pub(crate) number: u64,
     pub(crate) data: Tree,
     chunks: Tree,
 }
@@ -27,7 +26,7 @@ pub(crate) struct Generation {
 impl Generation {
     pub(crate) fn open(database: &Database, number: u64) -> Result<Self> {
         let [data, chunks] = tree_names(number);
-        Ok(Self { number, data: database.tree(&data)?, chunks: database.tree(&chunks)? })
+        Ok(Self { data: database.tree(&data)?, chunks: database.tree(&chunks)? })
     }
 
     /// Returns what to store for `value` in the tree of pairs, after writing its chunks. Only one thread at a time may call this.
@@ -66,13 +65,6 @@ impl Generation {
 
 pub(crate) fn tree_names(number: u64) -> [String; 2] {
     [DATA, CHUNKS].map(|kind| format!("{kind}{number:016x}"))
-}
-
-/// Removes the trees of all generations but one.
-pub(crate) fn remove_others(database: &Database, number: u64) -> Result<()> {
-    let is_other =
-        |name: &&String| (name.starts_with(DATA) || name.starts_with(CHUNKS)) && !tree_names(number).contains(name);
-    database.tree_names()?.iter().filter(is_other).try_for_each(|name| database.drop_tree(name))
 }
 
 fn reference(stored: &[u8]) -> Option<(u64, u64)> {

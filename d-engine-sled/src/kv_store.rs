@@ -1,8 +1,10 @@
-//! The key-value store. sled hardly ever shrinks its file, so space is returned by copying the pairs to a new database.
+//! The key-value store. sled hardly ever shrinks its file, and loads a tree into memory in order to drop it. Returning space and
+//! replacing the contents therefore both write a new database.
 
 use std::fmt;
 use std::ops::Bound;
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
@@ -17,6 +19,8 @@ use crate::trees::Trees;
 const CACHE_BYTES: u64 = 256 << 20;
 /// sled counts a page at its size on disk, but it occupies more in memory.
 const MEMORY_PER_CACHED_BYTE: u64 = 2;
+/// The cache of a replacement while it is written. The database that it replaces still has its own.
+const REPLACEMENT_CACHE_BYTES: u64 = 8 << 20;
 /// The data is copied if its files exceed four times its size by this much. A new database can be three times as large.
 const WASTE_BYTES_MIN: u64 = 16 << 20;
 /// Writes wait while this much is copied, and then get a turn.
@@ -29,7 +33,10 @@ pub struct SledKvStore {
     current: RwLock<Arc<Trees>>,
     /// Held by every write. An unfinished copy gets the writes too; it is taken out if it misses one.
     copy: Mutex<Option<Arc<Trees>>>,
-    reclaiming: Mutex<()>,
+    /// Held while a second database exists. It is locked before `copy`.
+    replacing: Mutex<()>,
+    /// The calls of `replace_all` that wait for `replacing`. They make a copy of the current contents pointless.
+    waiting_replacements: AtomicUsize,
     cache_bytes: u64,
 }
 
@@ -60,7 +67,8 @@ impl SledKvStore {
         Ok(Self {
             current: RwLock::new(Arc::new(trees)),
             copy: Mutex::default(),
-            reclaiming: Mutex::default(),
+            replacing: Mutex::default(),
+            waiting_replacements: AtomicUsize::new(0),
             cache_bytes,
         })
     }
@@ -69,15 +77,36 @@ impl SledKvStore {
         Arc::clone(&read_lock(&self.current))
     }
 
-    /// Copies all pairs and switches to the copy. Returns false if that was cancelled, or if the copy has missed a write.
-    fn move_to(&self, next: &Arc<Trees>, is_cancelled: &dyn Fn() -> bool) -> Result<bool> {
-        *lock(&self.copy) = Some(Arc::clone(next));
+    /// Writes the pairs to a new database.
+    fn build(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<Arc<Trees>> {
+        let old = self.current();
+        // sled cannot resize a cache. Reopening reads the whole file, so it is avoided if the old cache holds little.
+        let needs_small_cache =
+            self.cache_bytes.min(old.database.disk_bytes().unwrap_or(u64::MAX)) > REPLACEMENT_CACHE_BYTES;
+        let cache_bytes = if needs_small_cache { REPLACEMENT_CACHE_BYTES } else { self.cache_bytes };
+        let mut next = Trees::open(old.database.successor(cache_bytes)?)?;
+        next.fill(sorted)?;
+        if needs_small_cache {
+            next.flush()?;
+            drop(next);
+            d_engine_core::release_free_memory();
+            next = Trees::open(old.database.open_successor(self.cache_bytes)?)?;
+        }
+        Ok(Arc::new(next))
+    }
+
+    /// Copies all pairs to a new database, switches to it, and returns the old one. Returns `None` if that was cancelled, or if the copy
+    /// has missed a write.
+    fn move_to_copy(&self, is_cancelled: &dyn Fn() -> bool) -> Result<Option<Arc<Trees>>> {
+        let next = Arc::new(Trees::open(self.current().database.successor(self.cache_bytes)?)?);
+        *lock(&self.copy) = Some(Arc::clone(&next));
         let mut last = Bytes::new();
         loop {
             std::thread::sleep(PAUSE);
-            let (must_stop, copy) = (is_cancelled(), lock(&self.copy));
+            let must_stop = is_cancelled() || self.waiting_replacements.load(Ordering::Relaxed) > 0;
+            let copy = lock(&self.copy);
             if must_stop || copy.is_none() {
-                return Ok(false);
+                return Ok(None);
             }
             let rest = KeyRange { start: Bound::Excluded(&last[..]), ..KeyRange::ALL };
             let pairs = self.scan_within(rest, STEP_PAIRS, STEP_BYTES, Direction::Forward)?;
@@ -92,10 +121,23 @@ impl SledKvStore {
         // Most of the fsync happens while writes continue.
         next.database.flush()?;
         let mut copy = lock(&self.copy);
-        let Some(next) = copy.take() else { return Ok(false) };
+        copy.take().map(|next| self.switch_to(next)).transpose()
+    }
+
+    /// Durably makes `next` the current database, and returns the old one. The caller keeps writes out.
+    fn switch_to(&self, next: Arc<Trees>) -> Result<Arc<Trees>> {
         next.database.succeed(&self.current().database)?;
-        *write_lock(&self.current) = next;
-        Ok(true)
+        Ok(std::mem::replace(&mut *write_lock(&self.current), next))
+    }
+
+    /// Removes the files of the database that does not count: an abandoned one, or `old` once its reads have ended.
+    fn remove_unused(&self, old: Option<Arc<Trees>>) -> Result<()> {
+        while old.as_ref().is_some_and(|old| Arc::strong_count(old) > 1) {
+            std::thread::sleep(PAUSE);
+        }
+        drop(old);
+        d_engine_core::release_free_memory();
+        self.current().database.remove_others()
     }
 }
 
@@ -109,7 +151,7 @@ impl KvStore for SledKvStore {
     }
 
     fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
-        self.current().scan(range, limit, direction)
+        self.scan_within(range, limit, usize::MAX, direction)
     }
 
     fn scan_within(
@@ -139,27 +181,30 @@ impl KvStore for SledKvStore {
     }
 
     fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
-        let mut copy = lock(&self.copy);
-        *copy = None;
-        self.current().replace_all(sorted)
+        self.waiting_replacements.fetch_add(1, Ordering::Relaxed);
+        let _replacing = lock(&self.replacing);
+        self.waiting_replacements.fetch_sub(1, Ordering::Relaxed);
+        let _writing = lock(&self.copy);
+        self.current().database.check()?;
+        self.current().database.check_space(0)?;
+        let old = self.build(sorted).and_then(|next| self.switch_to(next));
+        // A failed removal does not change the outcome. The next replacement or open repeats it.
+        let old = old.inspect_err(|_| drop(self.remove_unused(None)))?;
+        let _ = self.remove_unused(Some(old));
+        Ok(())
     }
 
     /// Copies the pairs to a new database while writes continue.
     fn reclaim_space(&self, live_bytes: u64, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
-        let (_reclaiming, old) = (lock(&self.reclaiming), self.current());
-        if old.database.disk_bytes()? <= live_bytes.saturating_mul(4).saturating_add(WASTE_BYTES_MIN) {
+        let _replacing = lock(&self.replacing);
+        if self.current().database.disk_bytes()? <= live_bytes.saturating_mul(4).saturating_add(WASTE_BYTES_MIN) {
             return Ok(());
         }
-        old.database.check_space(usize::try_from(live_bytes).unwrap_or(usize::MAX))?;
-        let next = Arc::new(Trees::open(old.database.successor(self.cache_bytes)?)?);
-        let moved = self.move_to(&next, is_cancelled);
-        *lock(&self.copy) = None;
-        let unused = if matches!(moved, Ok(true)) { old } else { next };
-        while Arc::strong_count(&unused) > 1 {
-            std::thread::sleep(PAUSE);
-        }
-        drop(unused);
-        d_engine_core::release_free_memory();
-        moved.and(self.current().database.remove_others())
+        self.current().database.check_space(usize::try_from(live_bytes).unwrap_or(usize::MAX))?;
+        let old = self.move_to_copy(is_cancelled);
+        // Closing an abandoned copy syncs it, which writes must not wait for.
+        let abandoned = lock(&self.copy).take();
+        drop(abandoned);
+        self.remove_unused(old.inspect_err(|_| drop(self.remove_unused(None)))?)
     }
 }

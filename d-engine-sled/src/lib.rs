@@ -7,7 +7,7 @@
 //! <dir>/LOCK      held while the directory is open
 //! <dir>/FORMAT    what the directory holds, and the version of its format; written once it can be used
 //! <dir>/sled/     sled's own files; a log in files has those of `d-engine-file` instead
-//! <dir>/CURRENT   names the directory that has replaced `sled/`, once the data has been copied to return space
+//! <dir>/CURRENT   names the directory that has replaced `sled/`, after installing a snapshot or returning space
 //! ```
 //!
 //! * [`Sled`]: the backend, which opens the two stores below.

@@ -1,4 +1,4 @@
-//! The data in one sled database: the trees of each generation, and the number of the current one.
+//! The data in one sled database.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use d_engine_core::sync::{lock, read_lock, write_lock};
-use d_engine_core::{Direction, Error, KeyRange, KvStore, Result, WriteBatch, WriteOp};
-use sled::Tree;
+use d_engine_core::{Direction, Error, KeyRange, Result, WriteBatch, WriteOp};
 
 use crate::database::Database;
 use crate::generation::{self, Generation};
@@ -23,15 +22,14 @@ const CONGESTED_FOR: Duration = Duration::from_secs(2);
 
 /// The pairs in one database.
 ///
-/// [`replace_all`](KvStore::replace_all) fills a new tree, and one durable write makes it the one that counts; a tree
-/// that does not count is removed when the store is opened.
+/// A new database uses generation 0. Up to version 0.3.3, each snapshot began another generation in the same database. The trees of an
+/// interrupted one stay until the database is replaced, because sled would load them into memory in order to drop them.
 pub(crate) struct Trees {
     // Trees before the database: its last handle closes sled. Held exclusively while a batch is applied, so that scans
     // see whole batches.
     current: RwLock<Generation>,
     /// How often `current` has been held exclusively.
     writes: AtomicU64,
-    meta: Tree,
     journal: Journal,
     writer: Mutex<()>,
     congested_until: Mutex<Instant>,
@@ -53,13 +51,11 @@ impl Trees {
         if number > 0 && !database.tree_names()?.contains(&name) {
             return Err(Error::corrupt(database.place(&format!("the tree {name} is missing"))));
         }
-        generation::remove_others(&database, number)?;
         let current = Generation::open(&database, number)?;
         let journal = Journal::open(&database, |(key, stored)| current.apply(&database, key, stored.as_ref()))?;
         Ok(Self {
             current: RwLock::new(current),
             writes: AtomicU64::new(0),
-            meta,
             journal,
             writer: Mutex::new(()),
             congested_until: Instant::now().into(),
@@ -95,26 +91,22 @@ impl Trees {
         found.map(|stored| current.decode(&self.database, &stored)).transpose()
     }
 
-    fn fill(&self, next: &Generation, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
+    /// Adds pairs to a database that does not count yet, and so needs no journal.
+    pub(crate) fn fill(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
+        let current = self.current();
         for pair in sorted {
             let (key, value) = pair?;
             self.database.admit(key.len() + value.len())?;
-            next.apply(&self.database, &key, Some(&next.encode(&self.database, &value)?))?;
+            current.apply(&self.database, &key, Some(&current.encode(&self.database, &value)?))?;
         }
         Ok(())
     }
-}
 
-impl KvStore for Trees {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         self.read(&self.current(), key)
     }
 
-    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        self.scan_within(range, limit, usize::MAX, direction)
-    }
-
-    fn scan_within(
+    pub(crate) fn scan_within(
         &self,
         range: KeyRange<'_>,
         limit: usize,
@@ -127,9 +119,9 @@ impl KvStore for Trees {
         // Loading pages can take long, so the first attempt lets writes in between two pairs. If one does get in, the pairs are read
         // again under the lock, now from the cache.
         let mut current = self.current();
-        let (mut scan, number, writes) =
-            (Scan::new(&current, range, limit, bytes, direction), current.number, self.writes());
-        while current.number == number {
+        let mut scan = Scan::new(&current, range, limit, bytes, direction);
+        let writes = self.writes();
+        loop {
             match scan.advance(&current, &self.database) {
                 Ok(true) => drop(current),
                 ended if self.writes() == writes => return ended.map(|_| scan.found),
@@ -142,7 +134,7 @@ impl KvStore for Trees {
         Ok(scan.found)
     }
 
-    fn write(&self, batch: WriteBatch) -> Result<(), Error> {
+    pub(crate) fn write(&self, batch: WriteBatch) -> Result<(), Error> {
         let _writer = self.lock_writer()?;
         let len = |op: &WriteOp| match op {
             WriteOp::Put(key, value) => key.len() + value.len(),
@@ -165,37 +157,16 @@ impl KvStore for Trees {
         })
     }
 
-    fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>) -> Result<(), Error> {
-        let _writer = self.lock_writer()?;
-        self.database.check_space(0)?;
-        let old = self.current().number;
-        let next = Generation::open(&self.database, old + 1)?;
-        if let Err(error) = self.fill(&next, sorted) {
-            drop(next);
-            // What stays is removed by the next open; the caller's error is the one that counts.
-            let _ = generation::remove_others(&self.database, old);
-            return Err(error);
-        }
-        self.database.flush()?;
-        self.database
-            .written("switching to the replacement data", self.meta.insert(GENERATION, &(old + 1).to_be_bytes()))?;
-        self.database.flush()?;
-        *self.current_mut() = next;
-        // Done already; a failure has poisoned the store, and the next open removes the tree.
-        let _ = generation::remove_others(&self.database, old + 1);
-        Ok(())
-    }
-
-    fn is_congested(&self) -> bool {
+    pub(crate) fn is_congested(&self) -> bool {
         Instant::now() < *lock(&self.congested_until)
     }
 
-    fn flush(&self) -> Result<(), Error> {
+    pub(crate) fn flush(&self) -> Result<(), Error> {
         self.database.flush_and_reclaim()
     }
 
     /// At one point in time, though there are no views.
-    fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
+    pub(crate) fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
         let current = self.current();
         keys.iter().map(|key| self.read(&current, key)).collect()
     }

@@ -45,8 +45,6 @@ fn child_that_is_killed_inside_a_replace() {
     let mut left = 5000;
     let mut pairs = std::iter::from_fn(|| {
         if left == 0 {
-            // What has been written so far is as durable as it can be made before the end.
-            store.flush().unwrap();
             writeln!(std::io::stdout(), "{INSIDE}").unwrap();
             std::thread::park();
         }
@@ -65,17 +63,16 @@ fn an_interrupted_replace_leaves_the_old_content_and_no_garbage() {
     store.write(batch).unwrap();
     drop(store);
     kill_inside_a_replace(dir.path());
-    assert_eq!(data_trees(dir.path()), 2, "the interrupted content is there");
+    assert_eq!(databases(dir.path()), 2, "the interrupted content is there");
     let store = SledKvStore::open(dir.path()).unwrap();
     assert_eq!(shown(&store), content(1).collect::<Vec<_>>());
+    assert_eq!(databases(dir.path()), 1);
     store.replace_all(&mut content(2).map(Ok)).unwrap();
     assert_eq!(shown(&store), content(2).collect::<Vec<_>>());
     drop(store);
-    assert_eq!(data_trees(dir.path()), 1);
+    assert_eq!(databases(dir.path()), 1);
 }
 
-/// The generations that are there, seen by sled itself.
-fn data_trees(dir: &Path) -> usize {
-    let db = sled::open(dir.join("sled")).unwrap();
-    db.tree_names().iter().filter(|name| name.starts_with(b"data-")).count()
+fn databases(dir: &Path) -> usize {
+    dir.read_dir().unwrap().filter(|entry| entry.as_ref().unwrap().path().is_dir()).count()
 }

@@ -69,7 +69,7 @@ fn a_failed_sync_poisons_the_data_until_it_is_reopened() {
     };
     put(&store).unwrap();
     break_syncs(dir.path());
-    assert!(matches!(store.replace_all(&mut std::iter::empty()), Err(Error::Io { .. })));
+    assert!(matches!(store.flush(), Err(Error::Io { .. })));
     mend_syncs(dir.path());
     assert!(is_poisoned(put(&store)));
     assert!(is_poisoned(store.flush()));
@@ -77,6 +77,54 @@ fn a_failed_sync_poisons_the_data_until_it_is_reopened() {
     assert_eq!(store.get(b"key").unwrap(), Some(Bytes::from_static(b"value")));
     drop(store);
     put(&SledKvStore::open(dir.path()).unwrap()).unwrap();
+}
+
+#[test]
+fn a_replacement_is_a_new_database_even_while_space_is_being_returned() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = SledKvStore::open(dir.path()).unwrap();
+    let databases = || ["sled", "sled-copy"].map(|name| dir.path().join(name).exists());
+    let pairs = |count: u8| (0..count).map(move |key| Ok((vec![key].into(), vec![count; 1 << 20].into())));
+    store.replace_all(&mut pairs(17)).unwrap();
+    assert_eq!(databases(), [false, true]);
+    store.replace_all(&mut pairs(1).chain([Err(Error::corrupt("the snapshot"))])).unwrap_err();
+    assert_eq!(databases(), [false, true]);
+
+    let (copying, is_copying) = std::sync::mpsc::channel();
+    std::thread::scope(|scope| {
+        let store = &store;
+        scope.spawn(move || store.reclaim_space(0, &|| copying.send(()).is_err()).unwrap());
+        is_copying.recv().unwrap();
+        store.replace_all(&mut pairs(2)).unwrap();
+    });
+    assert_ne!(databases(), [true, true]);
+    // The chunks of a new value must not take the place of those that were written before the database was reopened.
+    let mut batch = WriteBatch::new();
+    batch.put("later", vec![9; 1 << 20]);
+    store.write(batch).unwrap();
+    drop(store);
+    let store = SledKvStore::open(dir.path()).unwrap();
+    assert!(store.get(&[0]).unwrap().unwrap() == vec![2; 1 << 20]);
+    assert!(store.get(&[2]).unwrap().is_none());
+}
+
+#[test]
+fn the_generation_that_an_earlier_version_installed_stays_current() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(SledKvStore::open(dir.path()).unwrap());
+    let db = sled::open(dir.path().join("sled")).unwrap();
+    db.open_tree("meta").unwrap().insert("generation", &3u64.to_be_bytes()).unwrap();
+    db.open_tree("data-0000000000000003").unwrap().insert("key", "installed").unwrap();
+    db.open_tree("data-0000000000000004").unwrap().insert("key", "interrupted").unwrap();
+    db.flush().unwrap();
+    drop(db);
+    let store = loop {
+        match SledKvStore::open(dir.path()) {
+            Err(Error::Locked { .. }) => std::thread::yield_now(),
+            opened => break opened.unwrap(),
+        }
+    };
+    assert_eq!(store.get(b"key").unwrap().unwrap(), "installed");
 }
 
 /// Changes the log behind the store's back, through sled.

@@ -29,6 +29,11 @@ impl Database {
     /// Creates an empty database that does not count yet.
     pub(crate) fn successor(&self, cache_bytes: u64) -> Result<Self> {
         self.remove_others().and_then(|()| self.label_as_version_2())?;
+        self.open_successor(cache_bytes)
+    }
+
+    /// Opens the database that does not count, which must be closed.
+    pub(crate) fn open_successor(&self, cache_bytes: u64) -> Result<Self> {
         let path = self.dir.join(self.other_name());
         self.open.within(|_| Self::start(self.open.clone(), &self.dir, path, Arc::clone(&self.lock), true, cache_bytes))
     }
@@ -36,7 +41,7 @@ impl Database {
     /// Durably makes this the database that counts. Nothing may write to either meanwhile.
     pub(crate) fn succeed(&self, old: &Self) -> Result<()> {
         old.check().and_then(|()| self.flush())?;
-        let doing = self.place("switching to the copied data");
+        let doing = self.place("switching to the new database");
         let synced = sync_files(&self.path).and_then(|()| sync_dir(&self.dir));
         synced
             .and_then(|()| replace_file(&self.dir, CURRENT, old.other_name()))
