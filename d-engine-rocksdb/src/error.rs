@@ -9,42 +9,44 @@ use d_engine_core::{Error, Result};
 use rocksdb::ErrorKind;
 use rustix::io::Errno;
 
-/// What RocksDB says of a full disk.
-const NO_SPACE: [&str; 2] = ["No space left on device", "Disk quota exceeded"];
-/// What it says of a shortage of something else.
-const SHORTAGES: [(&str, Errno); 3] = [
-    ("Too many open files in system", Errno::NFILE),
-    ("Too many open files", Errno::MFILE),
-    ("Cannot allocate memory", Errno::NOMEM),
-];
-/// The faults that a node waits out. It recognises them by their code, which RocksDB reports only as text.
-const DISK_FAULTS: [(&str, Errno); 2] = [("Read-only file system", Errno::ROFS), ("Input/output error", Errno::IO)];
+/// The faults that a node waits out. It recognises them by their code, which RocksDB reports only as text. The text of `NFILE` contains
+/// that of `MFILE`, so it comes first.
+const SHORTAGES: [Errno; 3] = [Errno::NFILE, Errno::MFILE, Errno::NOMEM];
+const DISK_FAULTS: [Errno; 4] = [Errno::NOSPC, Errno::DQUOT, Errno::ROFS, Errno::IO];
 
-/// What follows from what RocksDB said while `doing` was done.
+/// Translates an error that RocksDB returned while `doing`. The result is never retryable.
 pub(crate) fn name_error(doing: &str, error: &rocksdb::Error) -> Error {
     let said = error.as_ref();
+    let disk_fault = || find_code(error, &DISK_FAULTS).filter(|_| error.kind() == ErrorKind::IOError);
+    if let Some(code) = find_code(error, &SHORTAGES).or_else(disk_fault) {
+        let context = said.strip_suffix(&format!(": {}", text_of(code))).unwrap_or(said);
+        return Error::io(format!("{doing}: {context}"), code.into());
+    }
     match error.kind() {
         ErrorKind::Corruption => Error::corrupt(format!("{doing}: {said}")),
-        ErrorKind::IOError if NO_SPACE.iter().any(|words| said.contains(words)) => {
-            Error::io(doing, io::Error::new(io::ErrorKind::StorageFull, said.to_owned()))
+        // RocksDB looks only for files that its own records name.
+        ErrorKind::IOError if said.contains("No such file or directory") => {
+            Error::corrupt(format!("{doing}: a file is missing: {said}"))
         }
-        ErrorKind::IOError => match DISK_FAULTS.iter().find(|(words, _)| said.contains(words)) {
-            Some((_, code)) => Error::io(format!("{doing}: {said}"), (*code).into()),
-            // RocksDB looks only for files that its own records name.
-            None if said.contains("No such file or directory") => {
-                Error::corrupt(format!("{doing}: a file is missing: {said}"))
-            }
-            None => Error::io(doing, io::Error::other(said.to_owned())),
-        },
+        ErrorKind::IOError => Error::io(doing, io::Error::other(said.to_owned())),
         ErrorKind::NotSupported => Error::unsupported(format!("{doing}: {said}")),
         _ => Error::backend(format!("{doing}: {said}")),
     }
 }
 
-/// The error of a call that has left everything as it was: a full disk is then no more than that.
+fn find_code(error: &rocksdb::Error, codes: &[Errno]) -> Option<Errno> {
+    codes.iter().copied().find(|code| error.as_ref().contains(&text_of(*code)))
+}
+
+/// Each C library has its own wording.
+fn text_of(code: Errno) -> String {
+    io::Error::from(code).to_string().replace(&format!(" (os error {})", code.raw_os_error()), "")
+}
+
+/// Makes a lack of space, descriptors or memory retryable, for a call that has changed nothing.
 pub(crate) fn unchanged(error: Error) -> Error {
     match error {
-        Error::Io { doing, source } if source.kind() == io::ErrorKind::StorageFull => Error::NoSpace { doing },
+        Error::Io { doing, source } => Error::refused(doing, source),
         other => other,
     }
 }
@@ -84,27 +86,25 @@ impl Failures {
 
     /// The result of a write or a sync; a failed one poisons.
     pub(crate) fn written<T>(&self, doing: &str, result: Result<T, rocksdb::Error>) -> Result<T> {
-        self.read(doing, result).map_err(|error| self.poison(error))
+        result.map_err(|error| self.poison(self.name(doing, &error)))
     }
 
-    /// The result of writing to memory, or of making files of what is there. RocksDB refuses that whole as long as it has no
-    /// space for a file, keeps what it has in memory, and goes on by itself within seconds once there is space.
+    /// The result of a write to the memtable, or of a flush. RocksDB resumes within seconds after `ENOSPC`, and keeps its memtables
+    /// meanwhile. Every other error of a flush or a compaction stops it until it is reopened, including a quota (`error_handler.cc`).
     pub(crate) fn accepted<T>(&self, doing: &str, result: Result<T, rocksdb::Error>) -> Result<T> {
-        self.read(doing, result).map_err(|error| match unchanged(error) {
-            full @ Error::NoSpace { .. } => full,
+        result.map_err(|error| match self.name(doing, &error) {
+            Error::Io { doing, source } if source.kind() == io::ErrorKind::StorageFull => Error::NoSpace { doing },
             other => self.poison(other),
         })
     }
 
-    /// The result of a read.
+    /// The result of a read. A failed one does not stop RocksDB.
     pub(crate) fn read<T>(&self, doing: &str, result: Result<T, rocksdb::Error>) -> Result<T> {
-        result.map_err(|error| {
-            let doing = format!("{doing} in {}", self.place.path().display());
-            match SHORTAGES.iter().find(|(words, _)| error.as_ref().contains(words)) {
-                Some((_, code)) => Error::refused(doing, (*code).into()),
-                None => self.place.explain(name_error(&doing, &error)),
-            }
-        })
+        result.map_err(|error| unchanged(self.name(doing, &error)))
+    }
+
+    fn name(&self, doing: &str, error: &rocksdb::Error) -> Error {
+        self.place.explain(name_error(&format!("{doing} in {}", self.place.path().display()), error))
     }
 
     /// Damage that this crate noticed.
