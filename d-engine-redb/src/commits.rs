@@ -257,6 +257,7 @@ impl Writer<'_> {
     }
 
     fn check(&mut self) -> Result<()> {
+        self.commits.current().tree.check_reopen()?;
         let Some(why) = self.state.failure.clone() else { return Ok(()) };
         match self.state.unreported.take() {
             // A flush that comes first must not hide the damage from the node, which repairs it.

@@ -19,6 +19,7 @@ use d_engine_core::{Backend, BackendOptions, KvStorageEngine, Result};
 mod changed;
 mod commits;
 mod directory;
+mod failures;
 mod layers;
 mod log;
 mod pages;

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use d_engine_core::{Bytes, Error, KeyRange, Result};
 use redb::{ReadOnlyTable, ReadableDatabase, ReadableTable, ReadableTableMetadata, StorageBackend, TableDefinition};
 
+use crate::failures::WatchedPages;
 use crate::pages::{Pages, Status};
 use crate::recent::Change;
 
@@ -36,8 +37,7 @@ pub(crate) struct Tree {
 
 struct Database {
     redb: redb::Database,
-    status: Arc<Status>,
-    pages: Pages,
+    file: WatchedPages,
     settings: Settings,
 }
 
@@ -65,16 +65,16 @@ impl Tree {
     }
 
     pub(crate) fn len(&self) -> Result<u64> {
-        self.table.len().map_err(|error| self.database.status.explain("reading", error))
+        self.table.len().map_err(|error| self.database.file.explain("reading", error))
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        let found = self.table.get(key).map_err(|error| self.database.status.explain("reading", error))?;
+        let found = self.table.get(key).map_err(|error| self.database.file.explain("reading", error))?;
         Ok(found.map(|value| Bytes::copy_from_slice(value.value())))
     }
 
     pub(crate) fn pairs(&self, range: KeyRange<'_>) -> Result<impl DoubleEndedIterator<Item = Result<Pair>> + use<'_>> {
-        let failed = |error: redb::StorageError| self.database.status.explain("reading", error);
+        let failed = |error: redb::StorageError| self.database.file.explain("reading", error);
         let pairs = self.table.range((range.start, range.end)).map_err(failed)?;
         Ok(pairs.map(move |pair| {
             let (key, value) = pair.map_err(failed)?;
@@ -110,12 +110,17 @@ impl Tree {
     }
 
     pub(crate) fn pages(&self) -> &Pages {
-        &self.database.pages
+        &self.database.file.pages
+    }
+
+    /// See [`WatchedPages::check_reopen`].
+    pub(crate) fn check_reopen(&self) -> Result<()> {
+        self.database.file.check_reopen()
     }
 
     /// Ends all writes to the file, including those that redb makes when it closes. Reads keep working.
     pub(crate) fn retire(&self) {
-        self.database.status.is_retired.store(true, Ordering::Relaxed);
+        self.pages().status.is_retired.store(true, Ordering::Relaxed);
     }
 }
 
@@ -144,15 +149,15 @@ fn insert_run(table: &mut Table<'_>, after: &[u8], sorted: &[Change]) -> Result<
 impl Database {
     fn open(file: Arc<dyn StorageBackend>, path: PathBuf, settings: Settings) -> Result<Arc<Self>> {
         let status = Arc::new(Status { path, ..Status::default() });
-        let pages = Pages { file, status: Arc::clone(&status) };
-        let opened = redb::Builder::new().set_cache_size(settings.cache_bytes).create_with_backend(pages.clone());
-        let redb = opened.map_err(|error| status.explain("opening", error))?;
-        Ok(Arc::new(Self { redb, status, pages, settings }))
+        let file = WatchedPages::new(Pages { file, status });
+        let opened = redb::Builder::new().set_cache_size(settings.cache_bytes).create_with_backend(file.clone());
+        let redb = opened.map_err(|error| file.explain("opening", error))?;
+        Ok(Arc::new(Self { redb, file, settings }))
     }
 
     fn latest(self: &Arc<Self>) -> Result<Tree> {
         let read = || -> Result<_, redb::Error> { Ok(self.redb.begin_read()?.open_table(TABLE)?) };
-        let table = read().map_err(|error| self.status.explain("reading", error))?;
+        let table = read().map_err(|error| self.file.explain("reading", error))?;
         Ok(Tree { table, database: Arc::clone(self) })
     }
 
@@ -165,26 +170,8 @@ impl Database {
             change(&mut transaction.open_table(TABLE)?)?;
             Ok(transaction.commit()?)
         };
-        write().map_err(|error| self.status.explain("writing to", error))?;
+        write().map_err(|error| self.file.explain("writing to", error))?;
         self.latest()
-    }
-}
-
-impl Status {
-    /// Translates an error from redb.
-    fn explain(&self, doing: &str, error: impl Into<redb::Error>) -> Error {
-        if let Some(damage) = self.damage.get() {
-            return Error::corrupt(damage);
-        }
-        let path = self.path.display();
-        match error.into() {
-            redb::Error::Io(error) => Error::io(format!("{doing} {path}"), error),
-            redb::Error::Backend(error) => error.downcast::<Error>().map_or_else(Error::Backend, |own| *own),
-            redb::Error::Corrupted(what) => Error::corrupt(format!("{path}: {what}")),
-            redb::Error::PreviousIo => Error::Poisoned { why: format!("an I/O error on {path}") },
-            redb::Error::UnorderedKey => Error::invalid("the replacement data must be in ascending key order"),
-            error => Error::backend(format!("{doing} {path}: {error}")),
-        }
     }
 }
 

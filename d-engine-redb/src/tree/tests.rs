@@ -21,6 +21,8 @@ struct DiskState {
     visible: Vec<u8>,
     durable: Vec<u8>,
     bytes_read: usize,
+    read_error: Option<io::ErrorKind>,
+    write_error: Option<io::ErrorKind>,
     /// While this is set, each fsync first adds a state that a power cut could leave.
     images: Option<(fastrand::Rng, Vec<Vec<u8>>)>,
 }
@@ -42,6 +44,7 @@ impl StorageBackend for Disk {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let mut state = self.state();
+        state.read_error.map_or(Ok(()), |kind| Err(io::Error::from(kind)))?;
         state.bytes_read += out.len();
         let found = state.visible.get(offset as usize..offset as usize + out.len());
         out.copy_from_slice(found.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?);
@@ -54,6 +57,7 @@ impl StorageBackend for Disk {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        self.state().write_error.map_or(Ok(()), |kind| Err(io::Error::from(kind)))?;
         self.state().visible[offset as usize..][..data.len()].copy_from_slice(data);
         Ok(())
     }
@@ -93,6 +97,34 @@ fn numbered(count: usize, value_bytes: usize) -> Vec<Pair> {
 
 fn contents(file: Arc<Disk>, settings: Settings) -> Result<Vec<Pair>> {
     Tree::open(file, PathBuf::new(), settings)?.pairs(KeyRange::ALL)?.collect()
+}
+
+/// Returns a tree whose pages are not cached.
+fn cold_tree() -> (Arc<Disk>, Tree) {
+    let disk = Disk::with(Vec::new());
+    drop(Tree::create(disk.clone(), PathBuf::new(), settings(true), &numbered(500, 1000)).unwrap());
+    (disk.clone(), Tree::open(disk, PathBuf::new(), settings(true)).unwrap())
+}
+
+#[test]
+fn a_read_after_a_failed_commit_names_the_cause() {
+    let (disk, tree) = cold_tree();
+    disk.state().write_error = Some(io::ErrorKind::QuotaExceeded);
+    assert!(matches!(tree.apply(&[("key".into(), Some("value".into()))]), Err(Error::Io { .. })));
+    let error = tree.get(b"00000100").unwrap_err();
+    assert!(matches!(&error, Error::Poisoned { why } if why.contains("quota exceeded")), "{error}");
+}
+
+#[test]
+fn a_failed_read_has_the_store_reopened_once_the_file_is_readable() {
+    let (disk, tree) = cold_tree();
+    disk.state().read_error = Some(io::ErrorKind::TimedOut);
+    assert!(matches!(tree.get(b"00000100"), Err(Error::Io { .. })));
+    assert!(matches!(tree.get(b"00000100"), Err(Error::Poisoned { .. })));
+    tree.check_reopen().unwrap();
+    disk.state().read_error = None;
+    assert!(matches!(tree.get(b"00000100"), Err(Error::Backend(_))));
+    assert!(matches!(tree.check_reopen(), Err(Error::Backend(_))));
 }
 
 #[test]
