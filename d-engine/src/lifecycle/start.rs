@@ -282,12 +282,7 @@ async fn listen(config: &mut NodeConfig, wanted: bool) -> Result<Option<Listener
     if !wanted {
         return Ok(None);
     }
-    let Some(mut listeners) = open_listeners(config).await? else { return Ok(None) };
-    if let Some(address) = &config.http.listen {
-        let (listener, address) = bind(address).await?;
-        config.http.listen = Some(address);
-        listeners = listeners.with_http_on(listener);
-    }
+    let Some(listeners) = open_listeners(config).await? else { return Ok(None) };
     let connector = Connector::of(config)?;
     if let Some(why) = connector.tls.as_ref().and_then(|tls| tls.objection_at(&config.advertised())) {
         tracing::warn!("{why}");
@@ -295,7 +290,8 @@ async fn listen(config: &mut NodeConfig, wanted: bool) -> Result<Option<Listener
     Ok(Some((listeners, connector)))
 }
 
-/// Binds `node.listen` and attaches to the application's network. Returns `None` if the node has neither.
+/// Binds `node.listen` and attaches to the application's network. Returns `None` if the node has neither, and otherwise also binds
+/// `http.listen`.
 #[cfg(feature = "server")]
 pub(crate) async fn open_listeners(config: &mut NodeConfig) -> Result<Option<Listeners>, StartupError> {
     let taken = || StartupError::Conflict {
@@ -306,7 +302,13 @@ pub(crate) async fn open_listeners(config: &mut NodeConfig) -> Result<Option<Lis
     if let Some(address) = &config.node.listen {
         (port, config.node.listen) = Some(bind(address).await?).unzip();
     }
-    Ok(Listeners::any(port, streams))
+    let Some(mut listeners) = Listeners::any(port, streams) else { return Ok(None) };
+    if let Some(address) = &config.http.listen {
+        let (listener, address) = bind(address).await?;
+        config.http.listen = Some(address);
+        listeners = listeners.with_http_on(listener);
+    }
+    Ok(Some(listeners))
 }
 
 /// Binds `address`. In the returned address, the port that the system chose replaces port 0.
