@@ -28,6 +28,7 @@ mod mistakes;
 mod no_backup;
 mod otel;
 mod proxies;
+mod reopening;
 mod retries;
 mod streams;
 mod supervisor;

@@ -1,5 +1,6 @@
 //! Reports storage failures to the consensus core, and remembers their kind, because the core keeps only the message.
 
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock};
 
@@ -70,14 +71,23 @@ impl EventLoop {
     }
 }
 
-fn kind_of(error: &Error) -> FailureKind {
+/// `ENOMEM`, `ENFILE` and `EMFILE`, which have the same numbers on every Unix.
+const SHORTAGES: &[i32] = if cfg!(unix) { &[12, 23, 24] } else { &[] };
+
+/// Classifies a store's error. A shortage that has stopped the store counts as `Backend`, because reopening it is the cure.
+pub(crate) fn kind_of(error: &Error) -> FailureKind {
+    let mut shortages = SHORTAGES.iter().copied();
     match error {
         _ if is_disk_full(error) => FailureKind::DiskFull,
         _ if is_backend_failure(error) => FailureKind::Backend,
-        Error::Io { source, .. } if source.kind() == std::io::ErrorKind::ReadOnlyFilesystem => FailureKind::ReadOnly,
+        Error::Io { source, .. } if source.kind() == io::ErrorKind::ReadOnlyFilesystem => FailureKind::ReadOnly,
+        Error::Io { source, .. } if shortages.any(|code| source.raw_os_error() == Some(code)) => FailureKind::Backend,
         // Of a failure on one of its own threads, a store keeps only the message.
         Error::Poisoned { why } => match FailureKind::of_text(why) {
             kind @ (FailureKind::ReadOnly | FailureKind::DiskFull) => kind,
+            _ if shortages.any(|code| why.contains(&io::Error::from_raw_os_error(code).to_string())) => {
+                FailureKind::Backend
+            }
             _ => FailureKind::Other,
         },
         Error::Corrupt { .. } => FailureKind::Damaged,

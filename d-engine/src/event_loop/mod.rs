@@ -12,7 +12,7 @@
 //! state left behind for it is bounded by what the consensus core retains, and is cleared by [`Pruning`].
 
 pub(crate) mod batching;
-mod failures;
+pub(crate) mod failures;
 mod in_flight;
 mod queue;
 mod reply;

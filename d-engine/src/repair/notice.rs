@@ -3,18 +3,19 @@
 use std::sync::{Arc, Mutex, OnceLock};
 
 use d_engine_api::FailureKind;
+use d_engine_core::Error;
 use d_engine_net::serve;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use super::probe::Starting;
-use crate::damage::{is_backend_failure, is_disk_full};
+use crate::event_loop::failures::kind_of;
 use crate::lifecycle::start::{hello, open_listeners};
 use crate::transport::connector::Connector;
 use crate::util::sync::lock;
 use crate::{NodeConfig, StartupError};
 
-/// Serves the reason on the node's port, across the attempts of a program that retries the start.
+/// Serves the reason on the node's port and on `http.listen`, across the attempts of a program that retries the start.
 ///
 /// A start that was given a clone hides the notice while it needs the port. Dropping the last clone closes the port.
 #[derive(Clone, Default)]
@@ -39,7 +40,11 @@ impl RepairNotice {
     pub async fn show(&self, config: &NodeConfig, error: &StartupError) -> Option<String> {
         let has_run = self.0.has_run;
         let is_away = match error {
-            StartupError::Storage { source, .. } => source.is_unavailable() || has_run && is_backend_failure(source),
+            StartupError::Storage { source: source @ Error::Shortage { .. }, .. } => has_run || source.is_unavailable(),
+            // A store on its own volume can stay read-only while the data directory is writable.
+            StartupError::Storage { source, .. } => {
+                has_run && matches!(kind_of(source), FailureKind::Backend | FailureKind::ReadOnly)
+            }
             // A server may hold the lock of the previous run until it notices the lost connection.
             StartupError::Locked { .. } => has_run,
             _ => false,
@@ -49,7 +54,7 @@ impl RepairNotice {
                 (FailureKind::Backend, format!("this node will start once its store is available: {error}"))
             }
             StartupError::RepairPending { .. } => (FailureKind::Damaged, error.to_string()),
-            StartupError::Storage { source, .. } if is_disk_full(source) => (
+            StartupError::Storage { source, .. } if kind_of(source) == FailureKind::DiskFull => (
                 FailureKind::DiskFull,
                 format!("the disk is full, and this node will start once there is room: {error}"),
             ),
