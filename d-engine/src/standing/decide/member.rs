@@ -110,12 +110,11 @@ fn shares_members(
     counts: impl Fn(&MemberStatus) -> bool,
 ) -> bool {
     let own = &me.status;
-    // `cluster.new` together with another ID is the decision to reuse an address.
-    let ignores_ids = me.derives_id() || !me.config.cluster.new;
+    // A node with another ID may have reused the address on purpose. A looser match would stop running clusters at an upgrade.
     let is_shared = |ours: &&MemberStatus| {
         theirs.members.iter().any(|it| {
-            it.address.eq_ignore_ascii_case(&ours.address)
-                && (it.node == ours.node || ignores_ids)
+            it.address == ours.address
+                && (it.node == ours.node || me.derives_id())
                 && !it.is_learner()
                 && (ours.node != own.node || it.silent_for_ms.is_none_or(|ms| ms >= silent_ms_min))
                 && counts(it)

@@ -247,7 +247,6 @@ async fn only_an_older_cluster_that_misses_these_very_members_stops_this_one() {
         matches!(decide(&me, &seen, &mut Memory::default(), Duration::ZERO).0, Standing::SecondCluster(_))
     };
     assert!(stops("alone", 0, |_| ()) && stops("alone", 1, |_| ()) && stops("derived", 0, |_| ()));
-    assert!(stops("alone", 0, |it| it.node = 5), "a reinstalled machine has lost its ID");
     assert!(!stops("alone", 2, |_| ()), "one address was reused");
     assert!(!stops("alone", 0, |it| it.address = "elsewhere:1".into()));
     assert!(!stops("alone", 0, |it| it.kind = "learner".into()));
@@ -284,5 +283,19 @@ async fn a_restored_cluster_stops_this_one_only_if_the_restored_member_has_run()
             "{case}"
         );
         assert!(decide(&me, &seen, &mut memory, Duration::ZERO).1.is_none(), "{case}: one warning is enough");
+    }
+}
+
+#[tokio::test]
+async fn a_cluster_that_may_have_reused_an_address_only_warns() {
+    for config in [config("alone"), config("alone").new_cluster()] {
+        let layout = Layout::of(&config);
+        let me = me(&config, &layout, founded(1, 1));
+        for listed in [member(5, "a:1", 12), member(1, "A:1", 12)] {
+            let seen = survey(response("x:1", OURS, true, [listed]));
+            let (standing, action) = decide(&me, &seen, &mut Memory::default(), Duration::ZERO);
+            assert!(matches!(standing, Standing::Member), "{standing:?}");
+            assert!(matches!(action, Some(Action::Warn(why)) if why.to_string().contains("member remove")));
+        }
     }
 }
