@@ -121,7 +121,13 @@ impl NodeCore {
     }
 
     /// Refuses to list `node` at the address of another voter than `leaving`. Only one of the two could ever respond.
-    fn check_new_voter(&self, node: NodeId, address: &str, status: &Status, leaving: Option<NodeId>) -> Result<()> {
+    pub(crate) fn check_new_voter(
+        &self,
+        node: NodeId,
+        address: &str,
+        status: &Status,
+        leaving: Option<NodeId>,
+    ) -> Result<()> {
         let membership = &status.membership;
         let is_there =
             |voter: &NodeId| membership.member(*voter).is_some_and(|it| it.address.eq_ignore_ascii_case(address));

@@ -35,6 +35,8 @@ struct Promotion {
     incarnation: Option<u128>,
     /// The index at which this task last recorded the promotion, which may not be applied yet.
     recorded_at: Option<u64>,
+    /// Whether this task has reported that a voter is listed at the learner's address.
+    has_warned: bool,
 }
 
 /// Whether `node` should vote once it has replaced `old`. A retry finds only the new member.
@@ -114,7 +116,8 @@ pub(crate) async fn resume_promotions(core: &Arc<NodeCore>) {
             && followed.insert((node, index))
         {
             let incarnation = Some(learner.incarnation);
-            let promotion = Promotion { node, index, term: status.term, incarnation, recorded_at: None };
+            let promotion =
+                Promotion { node, index, term: status.term, incarnation, recorded_at: None, has_warned: false };
             core.spawn(promotion.run(Rounds::of(core)));
         }
     }
@@ -133,7 +136,8 @@ pub(crate) fn promote_later(core: &Arc<NodeCore>, operation: &Operation, term: u
         *operation
         && lock(&core.promotions).insert((node, done.index))
     {
-        let promotion = Promotion { node, index: done.index, term, incarnation: None, recorded_at: None };
+        let promotion =
+            Promotion { node, index: done.index, term, incarnation: None, recorded_at: None, has_warned: false };
         core.spawn(promotion.run(Rounds::of(core)));
     }
 }
@@ -174,6 +178,13 @@ impl Promotion {
             Some(leader) if leader == status.node => {
                 self.keep_recorded(core, Learner { node, incarnation: member.incarnation }).await;
                 if !status.peers.iter().any(|peer| peer.node == node && peer.replicating) {
+                    return Some(CHECK_INTERVAL);
+                }
+                // A leader of an earlier release may have added the learner at a voter's address.
+                if let Err(error) = core.check_new_voter(node, &member.address, &status, None) {
+                    if !std::mem::replace(&mut self.has_warned, true) {
+                        tracing::warn!(node, %error, "cannot promote the learner yet");
+                    }
                     return Some(CHECK_INTERVAL);
                 }
                 (core.change(Change::Promote { node }, core.deadline()).await, CHECK_INTERVAL)
