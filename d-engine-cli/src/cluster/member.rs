@@ -112,7 +112,16 @@ pub(crate) async fn member(command: Member) -> Result<(), Failure> {
                 let added = add(&client, new, Operation::AddLearner { node: new, address, promote }, promote).await;
                 return added.map_err(|failure| Failure { exit: Exit::Unknown, ..failure });
             }
-            add(&client, new, Operation::Replace { old, node: new, address, promote }, promote).await
+            add(&client, new, Operation::Replace { old, node: new, address, promote }, promote).await?;
+            if !promote {
+                // After an interrupted replacement or an automatic rejoin, a former voter is listed as a learner too.
+                let command = client.with_endpoints(format!("d-engine member promote {new}"));
+                print_error(format_args!(
+                    "the member was listed as a learner, so this command has not waited for a promotion. If node {new} should \
+                     vote, run `{command}` before you replace another voter"
+                ));
+            }
+            Ok(())
         }
     }
 }

@@ -78,6 +78,7 @@ fn a_replaced_learner_stays_a_learner() {
         for _retry in 0..2 {
             let replaced =
                 one.run(&["member", "replace", "2", &id.to_string(), &node.address, "--force", "--timeout", "30"]);
+            assert!(replaced.err.contains(&format!("member promote {id}")), "{replaced:?}");
             assert_eq!(replaced.ok(), format!("node {id} is a learner"));
             eventually("it has caught up", || node.run(&["get", "k"]).code == 3);
         }
