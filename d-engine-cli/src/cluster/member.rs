@@ -264,7 +264,7 @@ async fn address_of(connection: &Client, node: u64) -> Result<String, Failure> {
 
 /// A learner's replacement stays a learner, unless the leader was about to promote it. A retry finds only the new member.
 async fn replaces_voter(connection: &Client, old: u64, new: u64) -> Result<bool, Failure> {
-    let status = status_of_leader(connection).await?;
+    let status = status_after_election(connection, Instant::now()).await?;
     let member = |node| status.members.iter().find(|member| member.node == node);
     Ok(!member(old).or(member(new)).is_some_and(MemberStatus::is_learner))
 }
@@ -281,14 +281,7 @@ async fn has_joined_next_to(connection: &Client, old: u64, new: u64, address: &s
 async fn is_in_service(connection: &Client, old: u64, new: u64, address: &str) -> Result<bool, Failure> {
     let began = Instant::now();
     loop {
-        let status = match status_of_leader(connection).await {
-            Ok(status) => status,
-            Err(failure) if began.elapsed() > ELECTION => return Err(failure),
-            Err(_) => {
-                tokio::time::sleep(POLL).await;
-                continue;
-            }
-        };
+        let status = status_after_election(connection, began).await?;
         let Some(member) = status.members.iter().find(|member| member.node == old) else { return Ok(false) };
         let silent = match member.silent_for_ms {
             _ if status.leader == Some(old) => Duration::ZERO,
@@ -305,5 +298,15 @@ async fn is_in_service(connection: &Client, old: u64, new: u64, address: &str) -
             return Ok(false);
         }
         tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Returns the leader's status, and retries until an election that started at `began` should have ended.
+async fn status_after_election(connection: &Client, began: Instant) -> Result<NodeStatus, Failure> {
+    loop {
+        match status_of_leader(connection).await {
+            Err(_) if began.elapsed() <= ELECTION => tokio::time::sleep(POLL).await,
+            result => return result,
+        }
     }
 }
