@@ -34,7 +34,7 @@ pub enum Operation {
     /// Removes one member and adds another as a learner, in one step.
     ///
     /// Does nothing if the old node is no longer a member and the new node is already a member with the data directory
-    /// found at `address`.
+    /// found at `address`. With `promote`, it is refused if a voter other than `old` is listed at that address.
     Replace {
         /// The member to remove.
         old: u64,
@@ -42,8 +42,8 @@ pub enum Operation {
         node: u64,
         /// The new member's address, as `host:port`.
         address: String,
-        /// Whether the leader promotes the new member to voter once it has caught up. It also does so if the old member has the same
-        /// id and was waiting for its promotion.
+        /// Whether the leader promotes the new member to voter once it has caught up. It also does so if the old member was waiting
+        /// for its promotion. A leader of version 0.3.3 passes that on only to a member with the same id.
         promote: bool,
     },
     /// Changes a member's address.

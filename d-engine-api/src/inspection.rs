@@ -22,7 +22,7 @@ pub struct Inspection {
     pub certificate_notices: Vec<String>,
     /// The error of the last snapshot attempt, if it failed.
     pub snapshot_failure: Option<String>,
-    /// One message for each seed that belongs to another cluster.
+    /// One message for each seed that belongs to another cluster, and for each other cluster that calls this node and lists its address.
     pub foreign_seeds: Vec<String>,
 }
 
