@@ -17,13 +17,11 @@ use tokio::time::{Instant, sleep};
 use crate::lifecycle::recovery::boot;
 use crate::lifecycle::start::{hello, open_listeners};
 use crate::repair::RepairNotice;
-use crate::standing::survey::{LISTEN_FOR, can_be_called};
+use crate::standing::survey::{can_be_called, listen_for};
 use crate::transport::connector::Connector;
 use crate::util::sync::lock;
 use crate::{NodeConfig, StartupError};
 
-/// An application's stream may not close when this node dies. A peer then needs 6 s to notice the silence, and up to 5 s to dial.
-const LISTEN_ON_NETWORK_FOR: Duration = Duration::from_secs(12);
 const POLL: Duration = Duration::from_millis(20);
 const WHY: &str = "this node is starting, and is checking whether it belongs to an existing cluster";
 
@@ -60,7 +58,7 @@ pub(super) async fn listen(
     });
     let own = watch::Sender::new(Hello { incarnation: boot()?.incarnation, ..hello(config) });
     let peers = Arc::new(connector.peers(own.subscribe(), sink));
-    let deadline = Instant::now() + if config.has_network() { LISTEN_ON_NETWORK_FOR } else { LISTEN_FOR };
+    let deadline = Instant::now() + listen_for(config);
     let is_waiting = why.is_some();
     let (heard, listening) = (Arc::clone(&members), Arc::clone(&peers));
     let until = async move {

@@ -24,7 +24,14 @@ use crate::transport::{Alone, Transport};
 use crate::{NodeConfig, StartupError};
 
 /// Members keep dialling a member that is down. This is longer than the longest pause between two of their attempts.
-pub(crate) const LISTEN_FOR: Duration = Duration::from_millis(2500);
+const LISTEN_FOR: Duration = Duration::from_millis(2500);
+/// An application's stream may not close when this node dies. A peer then needs 6 s to notice the silence, and up to 5 s to dial.
+const LISTEN_ON_NETWORK_FOR: Duration = Duration::from_secs(12);
+
+/// How long an empty node listens for its former cluster before it founds or joins one.
+pub(crate) fn listen_for(config: &NodeConfig) -> Duration {
+    if config.has_network() { LISTEN_ON_NETWORK_FOR } else { LISTEN_FOR }
+}
 
 /// Whether an existing cluster can know this node's address. Nobody can know a port that the system has yet to choose.
 pub(crate) fn can_be_called(config: &NodeConfig) -> bool {

@@ -249,7 +249,9 @@ async fn an_emptied_seed_waits_for_members_whose_streams_have_stalled() {
     let first = NodeConfig::for_dir(site.dir.path().join("0")).advertise(ADDRESSES[0]);
     let first = ready(builder(first).network(&site.networks[0])).await;
     let start = |at: usize| builder(site.config(at).seeds([ADDRESSES[0]])).network(&site.networks[at]);
+    let began = Instant::now();
     let later = join_all([1, 2].map(|at| ready(start(at)))).await;
+    assert!(began.elapsed().as_secs() >= 12, "a joining node listens as long as a founder");
     join_all(later.iter().map(until_it_votes)).await;
     site.hides_ends.store(true, SeqCst);
     shut_down([first]).await;

@@ -14,7 +14,7 @@ use crate::node_core::NodeCore;
 use crate::node_core::tasks::{Rounds, membership::promotion};
 use crate::standing::decide::{Action, Me, Memory, Phase, decide, must_survey, refused};
 use crate::standing::reason::Reason;
-use crate::standing::survey::{LISTEN_FOR, Others, Survey};
+use crate::standing::survey::{Others, Survey, listen_for};
 use crate::standing::{Layout, Standing};
 use crate::util::threads::spawn_blocking;
 
@@ -59,7 +59,7 @@ impl Task {
                 }
                 let is_led = followed_at.elapsed() < node.silence_max();
                 let is_member = status.identity.cluster != 0 && self.marker.is_none();
-                let has_listened = !self.can_be_called || started.elapsed() >= LISTEN_FOR;
+                let has_listened = !self.can_be_called || started.elapsed() >= listen_for(&node.config);
                 let callers = node.transport.foreign_callers();
                 let mut seen = Survey::default();
                 if must_survey(&self.me(&node), &callers, is_led, &mut memory, started.elapsed()) {
