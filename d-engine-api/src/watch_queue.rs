@@ -55,10 +55,14 @@ impl WatchProgress {
         mut poll_room: impl FnMut(usize, &mut Context<'_>) -> Poll<()> + Send + 'static,
     ) -> WatchStream {
         let queue = Arc::clone(&self.queue);
+        // A receiver may gather the messages of a revision and send them together, so the earlier ones count too.
+        let mut gathered: usize = 0;
         Box::pin(stream::poll_fn(move |context| {
-            let len = std::task::ready!(lock(&queue).poll_next_len(context));
+            let len = gathered + std::task::ready!(lock(&queue).poll_next_len(context));
             std::task::ready!(poll_room(len, context));
-            messages.poll_next_unpin(context)
+            let message = std::task::ready!(messages.poll_next_unpin(context));
+            gathered = if matches!(message, Some(Ok(WatchMessage::Changes { more: true, .. }))) { len } else { 0 };
+            Poll::Ready(message)
         }))
     }
 
