@@ -265,6 +265,9 @@ impl KvStateMachine {
             // After a crash, a store with nothing but staged values would look like that of another program.
             stage: (before != Bookkeeping::default()).then_some(stage),
         };
+        // An application's commands can write any amount, so they must not be in the part that cannot stage.
+        let is_first_alone = deferral.stage.is_none() && self.handler.is_some() && self.records_size.is_some();
+        let chunk = if is_first_alone { &chunk[..chunk.len().min(1)] } else { chunk };
         let budget = Budget::new(self.budget_bytes, self.records_size.as_ref().map(|size| lock(size).record_len_max()));
         let mut evaluated =
             evaluate(&*self.store, before, &mut live.tables, chunk, budget, deferral, self.handler.as_deref())?;
@@ -704,6 +707,11 @@ impl StateMachine for KvStateMachine {
     }
 
     fn save_checkpoint(&self, dir: &Path) -> Result<SnapshotChecksum, Error> {
+        {
+            // Released versions cannot install a checkpoint with stubs.
+            let _only_writer = write_lock(&self.applying);
+            self.store.settle()?;
+        }
         let _no_writer = read_lock(&self.applying);
         checkpoint::save(&*self.store, dir)
     }

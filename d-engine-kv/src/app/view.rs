@@ -1,6 +1,7 @@
 //! Reads of an application's rows.
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
@@ -19,6 +20,9 @@ use crate::scan::{Present, Scan};
 use crate::staging::read_value;
 use crate::stub::ValueRef;
 
+/// A row that one command keeps rewriting stays in memory after this many staged values, which would otherwise fill the disk.
+const STAGINGS_MAX: u8 = 4;
+
 /// Read access to an application's rows.
 ///
 /// Keys are relative to the application's prefix. Keys that start with a dot hold its events and timers, and are not visible here.
@@ -30,6 +34,8 @@ pub struct View<'a> {
     /// What the current command has written, by full key. `None` deletes the key.
     pub(super) writes: Writes,
     pub(super) staged: Staged,
+    /// How many values have been staged for each key.
+    stagings: BTreeMap<Vec<u8>, u8>,
     emptied: RefCell<Emptied>,
     pub(super) next_event: u64,
     /// The first rule that the request broke.
@@ -54,6 +60,7 @@ impl<'a> View<'a> {
             app,
             writes: Writes::new(),
             staged: Staged::new(),
+            stagings: BTreeMap::new(),
             emptied: RefCell::default(),
             next_event: app.next_event,
             misuse: OnceCell::new(),
@@ -143,7 +150,10 @@ impl<'a> View<'a> {
     pub(super) fn put_full(&mut self, key: Vec<u8>, mut value: Bytes) -> Option<Bytes> {
         self.emptied.get_mut().note_put(&key);
         self.staged.remove(&key);
-        if let Some(staged) = self.read(|| self.rows.stage(&value)) {
+        if self.stagings.get(&key).is_none_or(|count| *count < STAGINGS_MAX)
+            && let Some(staged) = self.read(|| self.rows.stage(&value))
+        {
+            *self.stagings.entry(key.clone()).or_default() += 1;
             self.staged.insert(key.clone(), staged);
             value = Bytes::new();
         }

@@ -250,7 +250,9 @@ impl History {
                     self.dropped.add(&change.key[1..], change.revision);
                 }
             }
-            self.dropped.add_range(first, last, *revision);
+            if !*has_changes {
+                self.dropped.add_range(first, last, *revision);
+            }
             self.large.clear();
             self.without_prevs.clear();
             // One number is skipped, so that readers at the end notice the gap too.

@@ -233,6 +233,15 @@ fn commands_and_timers_read_back_the_values_that_they_have_staged() {
 }
 
 #[test]
+fn a_row_that_a_command_keeps_rewriting_is_staged_only_a_few_times() {
+    let store = support::TestStore::with_views();
+    let machine = with_script(support::machine_on(store.clone()).with_apply_budget(0), 1);
+    run(&machine, install(1));
+    assert_eq!(output(run(&machine, call(&("put a 1;".repeat(100) + "put a 2;get a")))), "2");
+    assert!(store.batches().len() < 10);
+}
+
+#[test]
 fn time_never_goes_back_and_random_numbers_follow_from_the_seed() {
     let machine = installed();
     let at = |time_ms, script| output(run(&machine, stamped(Stamp::new(time_ms, 0), script)));
