@@ -1,5 +1,13 @@
 //! Hides the credentials in URLs and addresses before a setting is shown.
 
+use d_engine_core::foreign_text::password_parameters;
+
+/// Like [`hidden`], but also hides any `password=`, because a connection string may have been set under the wrong key.
+pub(super) fn hidden_in_error(text: &str) -> String {
+    let hide = |shown: String, password: &str| shown.replace(password, &String::from_iter(stars(password)));
+    password_parameters(text).fold(hidden(text), hide)
+}
+
 /// Replaces the user, password, query and fragment of each URL in `text` with asterisks. The number of characters stays the same, so
 /// that an error can still point at a column.
 pub(super) fn hidden(text: &str) -> String {

@@ -4,7 +4,7 @@ use std::fmt;
 
 use d_engine_api::printable;
 
-use super::credentials::hidden;
+use super::credentials::hidden_in_error;
 
 /// Characters of a line that are shown, and how many of them before the place of a mistake in a longer one.
 const SHOWN_MAX: usize = 160;
@@ -67,12 +67,12 @@ impl ConfigErrors {
 
 impl ConfigProblem {
     pub(super) fn new(key: impl Into<String>, why: impl Into<String>) -> Self {
-        Self { key: key.into(), why: hidden(&why.into()), place: None }
+        Self { key: key.into(), why: hidden_in_error(&why.into()), place: None }
     }
 
     pub(super) fn at(self, mut place: Option<Place>) -> Self {
         if let Some(Place::File { text, .. }) = &mut place {
-            *text = hidden(text);
+            *text = hidden_in_error(text);
         }
         Self { place, ..self }
     }

@@ -68,6 +68,7 @@ fn a_mistake_in_the_file_does_not_reveal_a_value() {
         "[database]\nurl: hunter2",
         "[node]\n# [storage.options]\nurl = 'hunter2'",
         "[node]\n; url = 'hunter2'",
+        "[backup]\nurl = host=db password=hunter2",
         "[backup]\nurl = db://app:hunter2@db",
         "[storage.options] url = 'hunter2'",
         "[storage.options] url: hunter2",
