@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::fmt::Display;
 use std::sync::RwLock;
 
+use crate::remedy::Remedy;
 use crate::sync::{read_lock, write_lock};
 
 /// Enough for any explanation. A database may append all of its contents.
@@ -21,10 +22,11 @@ pub fn register_secret(option: &str, value: &str) {
     write_lock(&SECRETS).add(option, value);
 }
 
-/// Returns the beginning of `text`, without secrets.
+/// Returns the beginning of `text` and its [`Remedy`], without secrets.
 pub fn excerpt(text: impl Display) -> String {
     let text = text.to_string();
-    read_lock(&SECRETS).hide(&text, SHOWN_BYTES_MAX).into_owned()
+    let (cause, remedy) = text.split_at(Remedy::strip(&text).len());
+    [cause, remedy].map(|part| read_lock(&SECRETS).hide(part, SHOWN_BYTES_MAX).into_owned()).concat()
 }
 
 /// Returns all of `text`, without secrets.
@@ -121,6 +123,13 @@ mod tests {
         let mut secrets = Secrets(Vec::new());
         secrets.add("url", secret);
         secrets.hide(text, bytes_max).into_owned()
+    }
+
+    #[test]
+    fn a_cut_keeps_the_remedy() {
+        let remedy = Remedy("replace the member");
+        let shown = excerpt(format!("{}{remedy}", "x".repeat(2 * SHOWN_BYTES_MAX)));
+        assert!(shown.ends_with(&format!("(truncated){remedy}")), "{shown}");
     }
 
     #[test]
