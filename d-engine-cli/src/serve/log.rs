@@ -4,12 +4,13 @@
 //! `--log-json` every line of both is a JSON object. A slow reader never delays the node.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
+use std::borrow::Cow;
 use std::fmt::Display;
 use std::io;
 
 use d_engine::storage::foreign_text::{excerpt, hide_secrets};
 use d_engine_net::admission::AUDIT;
-use serde_json::json;
+use serde_json::{Value, json};
 use tracing::{Level, Metadata};
 use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::fmt::MakeWriter;
@@ -117,12 +118,35 @@ struct Line(Stream);
 impl io::Write for Line {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         // A backend's libraries log here too.
-        streams::write(self.0, hide_secrets(&String::from_utf8_lossy(bytes)).as_bytes());
+        streams::write(self.0, hide_in_line(&String::from_utf8_lossy(bytes)).as_bytes());
         Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+/// Hides secrets in the text of an event. Its time and its JSON structure stay intact, even if a password occurs in them.
+fn hide_in_line(line: &str) -> Cow<'_, str> {
+    if hide_secrets(line) == line {
+        return Cow::Borrowed(line);
+    }
+    if let Ok(Value::Object(mut event)) = serde_json::from_str::<Value>(line) {
+        // The strings at the top are the time, the level and the target.
+        event.values_mut().filter(|value| !value.is_string()).for_each(hide_in_strings);
+        return Cow::Owned(format!("{}\n", Value::Object(event)));
+    }
+    let (time, text) = line.split_at(line.find(' ').unwrap_or(0));
+    Cow::Owned(format!("{time}{}", hide_secrets(text)))
+}
+
+fn hide_in_strings(value: &mut Value) {
+    match value {
+        Value::String(text) => *text = hide_secrets(text).into_owned(),
+        Value::Array(items) => items.iter_mut().for_each(hide_in_strings),
+        Value::Object(fields) => fields.values_mut().for_each(hide_in_strings),
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
 }
 
@@ -166,6 +190,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_numeric_password_changes_neither_the_time_nor_a_json_number() {
+        d_engine::storage::foreign_text::register_secret("pin", "739184");
+        let event = |text: &str| json!({ "timestamp": "00.739184Z", "fields": { "index": 739_184, "message": text } });
+        let shown: Value = serde_json::from_str(&hide_in_line(&event("739184").to_string())).unwrap();
+        assert_eq!(shown, event("<storage.options.pin>"));
+        assert_eq!(hide_in_line("00.739184Z 739184\n"), "00.739184Z <storage.options.pin>\n");
+    }
+
+    #[test]
     fn a_filter_for_one_part_leaves_the_warnings_of_the_others() {
         let directives = |text| {
             let mut all: Vec<String> = read_filter(text).unwrap().to_string().split(',').map(str::to_owned).collect();
@@ -192,7 +225,7 @@ mod tests {
 
     #[test]
     fn the_mark_of_lost_lines_has_the_form_of_the_others() {
-        let line: serde_json::Value = serde_json::from_str(&lost_as_json(3)).unwrap();
+        let line: Value = serde_json::from_str(&lost_as_json(3)).unwrap();
         assert!(line["timestamp"].as_str().unwrap().ends_with('Z'), "{line}");
         assert!(lost(3).contains("dropped 3 log lines"));
     }
