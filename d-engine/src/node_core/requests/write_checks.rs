@@ -61,9 +61,11 @@ impl NodeCore {
         )))
     }
 
+    /// The failure of a node that is short of space, but still votes and applies entries. Other members compare this text.
+    pub(crate) const NEARLY_FULL: &str = "no space left for more data, because the disk is nearly full; free space, enlarge the volume or delete keys";
+
     /// Describes this node's own shortage of space, if it has one.
     pub(crate) fn space_shortage(&self) -> Option<String> {
-        let text = "no space left for more data, because the disk is nearly full; free space, enlarge the volume or delete keys";
-        (self.view.space.room().level == Level::Short).then(|| text.to_owned())
+        (self.view.space.room().level == Level::Short).then(|| Self::NEARLY_FULL.to_owned())
     }
 }

@@ -36,8 +36,10 @@ enum Obstacle {
 pub(super) async fn watch(rounds: Rounds) {
     let mut race: Option<Race> = None;
     let mut probe_at = Instant::now();
+    let mut blocked_since: Option<Instant> = None;
     while let Some(node) = rounds.after(INTERVAL).await {
         let status = node.view.status();
+        blocked_since = status.full.is_some().then(|| blocked_since.unwrap_or_else(Instant::now));
         let successors = members::successors(&node, &status);
         if successors.is_empty() {
             race = None;
@@ -51,7 +53,9 @@ pub(super) async fn watch(rounds: Rounds) {
         }
         race.take_if(|race| node.applied() >= race.index);
         let race = race.get_or_insert_with(|| Race::new(status.commit, Instant::now()));
-        if race.since.elapsed() < late && matches!(Obstacle::of(&node), None | Some(Obstacle::Lag)) {
+        // One failed write, such as during a reconnect, is not worth an election.
+        let is_write_late = blocked_since.is_some_and(|since| since.elapsed() >= late);
+        if race.since.elapsed() < late && Obstacle::all_of(&node, is_write_late).iter().all(|it| *it == Obstacle::Lag) {
             continue;
         }
 
@@ -59,9 +63,12 @@ pub(super) async fn watch(rounds: Rounds) {
         let reports = join_all(successors.iter().map(|peer| members::fetch(&node, peer.node))).await;
         let reports: Vec<&NodeReport> = reports.iter().flatten().map(|report| &**report).collect();
         reports.iter().for_each(|report| race.observe(report.status.node, report.status.applied, Instant::now()));
-        let Some(obstacle) = Obstacle::of(&node) else { continue };
         let is_faster = |voter| node.applied() < race.index && race.is_won_by(voter, Instant::now(), stall_limit);
-        if let Some(to) = choose(obstacle, &status, &reports, is_faster)
+        // An obstacle that all voters share must not hide one that only the leader has.
+        let chosen = Obstacle::all_of(&node, is_write_late)
+            .into_iter()
+            .find_map(|obstacle| choose(obstacle, &status, &reports, is_faster).map(|to| (to, obstacle)));
+        if let Some((to, obstacle)) = chosen
             && node.view.status().term == status.term
             && !hand_over(&node, to, obstacle).await
         {
@@ -72,15 +79,15 @@ pub(super) async fn watch(rounds: Rounds) {
 }
 
 impl Obstacle {
-    fn of(node: &NodeCore) -> Option<Self> {
+    fn all_of(node: &NodeCore, is_write_late: bool) -> Vec<Self> {
         let threads = node.app.as_ref().and_then(|app| app.threads.as_ref());
-        if node.view.status().full.is_some() || node.space_shortage().is_some() {
-            Some(Self::Storage)
-        } else if threads.is_some_and(|threads| threads.check_executes().is_err()) {
-            Some(Self::Application)
-        } else {
-            (node.view.stall().is_some() || node.catching_up().is_some()).then_some(Self::Lag)
-        }
+        let is_blocked = is_write_late && node.view.status().full.is_some();
+        let obstacles = [
+            (is_blocked || node.space_shortage().is_some()).then_some(Self::Storage),
+            threads.is_some_and(|threads| threads.check_executes().is_err()).then_some(Self::Application),
+            (node.view.stall().is_some() || node.catching_up().is_some()).then_some(Self::Lag),
+        ];
+        obstacles.into_iter().flatten().collect()
     }
 
     fn reason(self) -> &'static str {
@@ -114,11 +121,19 @@ fn choose(
     reports: &[&NodeReport],
     is_faster: impl Fn(NodeId) -> bool,
 ) -> Option<NodeId> {
-    let can_store = |voter| match voter == status.node {
-        true => obstacle != Obstacle::Storage,
-        false => reports.iter().any(|report| report.status.node == voter && report.failure_kind.is_none()),
+    // Unlike a leader that hangs, a voter that is only nearly full serves reads, and the deletes that make room.
+    let is_fallback = |report: &NodeReport| {
+        obstacle == Obstacle::Lag
+            && report.status.failure.as_deref() == Some(NodeCore::NEARLY_FULL)
+            && report.catching_up.is_none()
+            && report.app.as_ref().is_none_or(|app| !app.cannot_execute)
     };
-    let mut able = reports.iter().filter(|report| members::can_serve(report)).map(|report| report.status.node);
+    let can_store = |voter| match voter == status.node {
+        true => obstacle != Obstacle::Storage && status.full.is_none(),
+        false => reports.iter().any(|it| it.status.node == voter && (it.failure_kind.is_none() || is_fallback(it))),
+    };
+    let healthy = reports.iter().filter(|report| members::can_serve(report));
+    let mut able = healthy.chain(reports.iter().filter(|report| is_fallback(report))).map(|report| report.status.node);
     able.find(|voter| obstacle != Obstacle::Lag || is_faster(*voter))
         .filter(|_| has_quorum(&status.membership, can_store))
 }
@@ -202,5 +217,11 @@ mod tests {
         assert_eq!(chosen(true, |it| it.catching_up = Some(String::new())), [Some(3); 3]);
         assert_eq!(chosen(true, |it| it.app.insert(AppReport::default()).cannot_execute = true), [Some(3); 3]);
         assert_eq!(chosen(true, |it| it.failure_kind = Some(FailureKind::DiskFull)), [None, Some(3), Some(3)]);
+
+        let failure = Some(NodeCore::NEARLY_FULL.to_owned());
+        let mut nearly_full = NodeReport::new(NodeStatus { node: 2, failure, ..NodeStatus::default() });
+        nearly_full.failure_kind = Some(FailureKind::DiskFull);
+        assert_eq!(choose(Obstacle::Storage, &status, &[&nearly_full], |_| true), None);
+        assert_eq!(choose(Obstacle::Lag, &status, &[&nearly_full], |_| true), Some(2));
     }
 }
