@@ -412,7 +412,7 @@ impl NodeCore {
     /// The error of calls to a node that has ended.
     fn ended(&self) -> ClientError {
         match self.view.failure() {
-            Some(why) => ClientError::unavailable(format!("node {} has stopped: {why}", self.id())),
+            Some(why) => ClientError::unavailable(self.stopped_because(why)),
             None => ClientError::ShuttingDown,
         }
     }

@@ -92,6 +92,16 @@ impl NodeCore {
         }
     }
 
+    /// Tells a client that this node has stopped. With access control, `why` is summarized, because it may quote another user's data.
+    pub(crate) fn stopped_because(&self, why: String) -> String {
+        let role = role(self.view.status().role).to_owned();
+        let mut status = NodeStatus { role, failure: Some(why), ..NodeStatus::default() };
+        if self.access_control().is_some_and(|control| control.version() != 0) {
+            status = status.into_public(self.events.fatal_failure());
+        }
+        format!("node {} has stopped: {}", self.id(), status.failure.unwrap_or_default())
+    }
+
     /// Why no node has served a call, in plain words.
     pub(crate) fn situation(&self) -> String {
         self.situation_after(self.config.request_timeout())
@@ -102,9 +112,7 @@ impl NodeCore {
         let (status, within) = (self.view.status(), waited.as_millis());
         let (trouble, doubt) = (self.standing.trouble(&self.view).map(|(_, why)| why), self.doubt(&status));
         let mut text = match status.leader {
-            _ if status.failure.is_some() => {
-                format!("node {} has stopped: {}", status.node, status.failure.unwrap_or_default())
-            }
+            _ if status.failure.is_some() => self.stopped_because(status.failure.unwrap_or_default()),
             _ if trouble.is_some() => trouble.unwrap_or_default(),
             _ if status.leader.is_some() && self.stall().is_some() => self.stall().unwrap_or_default(),
             _ if !status.identity.formed && self.config.cluster.join.is_some() => {
