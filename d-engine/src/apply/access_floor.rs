@@ -76,6 +76,14 @@ impl AccessFloor {
         Self { is_enabled: true, awaited: Mutex::new(awaited), file: Mutex::new(file), is_unsaved }
     }
 
+    /// Whether access control may be on in `dir`, for a node that cannot open its state.
+    #[cfg(any(test, feature = "server"))]
+    pub(crate) fn is_set_in(dir: &Path) -> bool {
+        let path = dir.join(ACCESS);
+        let stored = std::fs::read_to_string(&path).ok().and_then(|text| decode(&text));
+        stored.map_or_else(|| path.try_exists().unwrap_or(true), |(_, entry)| entry.index > 0)
+    }
+
     pub(crate) fn awaited(&self) -> Floor {
         *lock(&self.awaited)
     }
@@ -235,6 +243,7 @@ mod tests {
         let (dir, at) = (dir.path(), Floor::At { cluster: 7, entry: ENTRY });
         open(dir, 7, false).follow(7, ENTRY, off());
         assert!(!dir.join(ACCESS).exists(), "a cluster without users has no file");
+        assert!(!AccessFloor::is_set_in(dir));
         let floor = open(dir, 7, false);
         floor.raise(7, ENTRY);
         floor.raise(7, LogId::new(3, 10));
@@ -242,7 +251,9 @@ mod tests {
         let starts = [(7, false), (0, true), (0, false), (8, false)];
         let awaited = starts.map(|(cluster, is_rejoining)| open(dir, cluster, is_rejoining).awaited());
         assert_eq!(awaited, [at, at, Floor::Empty, Floor::None]);
+        assert!(AccessFloor::is_set_in(dir));
         floor.follow(7, ENTRY, off());
+        assert!(!AccessFloor::is_set_in(dir));
         assert_eq!(open(dir, 7, false).awaited(), Floor::None, "access control is off at the floor");
     }
 
@@ -251,6 +262,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         std::fs::write(dir.join(ACCESS), "?".repeat(200)).unwrap();
+        assert!(AccessFloor::is_set_in(dir));
         let floor = open(dir, 7, false);
         floor.raise(7, LogId::new(3, 10));
         assert_eq!(open(dir, 7, false).awaited(), Floor::Lost);

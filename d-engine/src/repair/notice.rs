@@ -2,13 +2,14 @@
 
 use std::sync::{Arc, Mutex, OnceLock};
 
-use d_engine_api::FailureKind;
+use d_engine_api::{FailureKind, NodeStatus};
 use d_engine_core::Error;
 use d_engine_net::serve;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use super::probe::Starting;
+use crate::apply::access_floor::AccessFloor;
 use crate::event_loop::failures::kind_of;
 use crate::lifecycle::start::{hello, open_listeners};
 use crate::transport::connector::Connector;
@@ -60,7 +61,8 @@ impl RepairNotice {
             ),
             _ => return None,
         };
-        let failure = || (kind, why.clone());
+        let served = for_clients(config, kind, &why);
+        let failure = || (kind, served.clone());
         *lock(self.0.failure.get_or_init(|| Arc::new(Mutex::new(failure())))) = failure();
         self.resume(config).await;
         Some(why)
@@ -91,4 +93,13 @@ impl RepairNotice {
     pub(crate) fn service(&self, config: &NodeConfig) -> Option<Starting> {
         self.0.failure.get().map(|failure| Starting { node: config.presumed_id(), failure: Arc::clone(failure) })
     }
+}
+
+/// A waiting node cannot authenticate anyone, so with access control it names only the kind of failure: `why` may quote data.
+pub(super) fn for_clients(config: &NodeConfig, kind: FailureKind, why: &str) -> String {
+    let mut status = NodeStatus { failure: Some(why.to_owned()), ..NodeStatus::default() };
+    if AccessFloor::is_set_in(&config.node.data_dir) {
+        status = status.into_public(kind);
+    }
+    status.failure.unwrap_or_default()
 }
