@@ -52,7 +52,9 @@ impl RepairNotice {
         };
         let (kind, why) = match error {
             _ if is_away => {
-                (FailureKind::Backend, format!("this node will start once its store is available: {error}"))
+                let is_read_only = matches!(error, StartupError::Storage { source, .. } if kind_of(source) == FailureKind::ReadOnly);
+                let kind = if is_read_only { FailureKind::ReadOnly } else { FailureKind::Backend };
+                (kind, format!("this node will start once its store is available: {error}"))
             }
             StartupError::RepairPending { .. } => (FailureKind::Damaged, error.to_string()),
             StartupError::Storage { source, .. } if kind_of(source) == FailureKind::DiskFull => (
@@ -72,7 +74,15 @@ impl RepairNotice {
     pub(crate) async fn resume(&self, config: &NodeConfig) {
         let Some(service) = self.service(config).filter(|_| lock(&self.0.server).is_none()) else { return };
         let Ok(connector) = Connector::of(config) else { return };
-        let Ok(Some(listener)) = open_listeners(&mut config.clone()).await else { return };
+        let mut listening = config.clone();
+        // A busy `http.listen` must not silence the node's own port.
+        let listener = loop {
+            match open_listeners(&mut listening).await {
+                Ok(Some(listener)) => break listener,
+                Err(_) if listening.http.listen.is_some() => listening.http.listen = None,
+                _ => return,
+            }
+        };
         let peers = Arc::new(connector.peers(watch::channel(hello(config)).1, Arc::new(drop)));
         // To a founder, a handshake would make this node look empty.
         peers.shutdown().await;
