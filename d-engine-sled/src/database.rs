@@ -341,7 +341,8 @@ fn name_panic(dir: &Path, message: &str) -> Error {
         io::ErrorKind::OutOfMemory | io::ErrorKind::WouldBlock => {
             Error::io(format!("opening {}", dir.display()), cause)
         }
-        _ => Error::corrupt(format!("{}: sled panicked while opening the database: {message}", dir.display())),
+        // The message may quote data, and the panic hook has already logged it.
+        _ => Error::corrupt(format!("{}: sled panicked while opening the database", dir.display())),
     }
 }
 
@@ -406,5 +407,6 @@ mod tests {
         let messages = ["failed to allocate critical IO buffer", &no_thread, "failed to traverse index"];
         let is_corrupt = |message| matches!(name_panic(Path::new("data"), message), Error::Corrupt { .. });
         assert_eq!(messages.map(is_corrupt), [false, false, true]);
+        assert!(!name_panic(Path::new("data"), "key hunter2").to_string().contains("hunter2"));
     }
 }
