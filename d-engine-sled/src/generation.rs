@@ -67,6 +67,12 @@ pub(crate) fn tree_names(number: u64) -> [String; 2] {
     [DATA, CHUNKS].map(|kind| format!("{kind}{number:016x}"))
 }
 
+/// Whether an interrupted snapshot has left the trees of a second generation.
+pub(crate) fn has_leftovers(database: &Database) -> Result<bool> {
+    let names = database.tree_names()?;
+    Ok([DATA, CHUNKS].into_iter().any(|kind| names.iter().filter(|name| name.starts_with(kind)).count() > 1))
+}
+
 fn reference(stored: &[u8]) -> Option<(u64, u64)> {
     let (id, len) = stored.strip_prefix(REFERENCE)?.split_first_chunk()?;
     Some((u64::from_be_bytes(*id), u64::from_be_bytes(len.try_into().ok()?)))

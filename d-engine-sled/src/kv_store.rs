@@ -13,6 +13,7 @@ use d_engine_core::sync::{lock, read_lock, write_lock};
 use d_engine_core::{Direction, KeyRange, KvStore, Result, WriteBatch, WriteOp};
 
 use crate::database::{Content, Database};
+use crate::generation::has_leftovers;
 use crate::trees::Trees;
 
 /// The default size of the cache.
@@ -197,7 +198,8 @@ impl KvStore for SledKvStore {
     /// Copies the pairs to a new database while writes continue.
     fn reclaim_space(&self, live_bytes: u64, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
         let _replacing = lock(&self.replacing);
-        if self.current().database.disk_bytes()? <= live_bytes.saturating_mul(4).saturating_add(WASTE_BYTES_MIN) {
+        let is_compact = self.current().database.disk_bytes()? <= live_bytes.saturating_mul(4).saturating_add(WASTE_BYTES_MIN);
+        if is_compact && !has_leftovers(&self.current().database)? {
             return Ok(());
         }
         self.current().database.check_space(usize::try_from(live_bytes).unwrap_or(usize::MAX))?;
