@@ -198,7 +198,8 @@ impl KvStore for SledKvStore {
     /// Copies the pairs to a new database while writes continue.
     fn reclaim_space(&self, live_bytes: u64, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
         let _replacing = lock(&self.replacing);
-        let is_compact = self.current().database.disk_bytes()? <= live_bytes.saturating_mul(4).saturating_add(WASTE_BYTES_MIN);
+        let is_compact =
+            self.current().database.disk_bytes()? <= live_bytes.saturating_mul(4).saturating_add(WASTE_BYTES_MIN);
         if is_compact && !has_leftovers(&self.current().database)? {
             return Ok(());
         }

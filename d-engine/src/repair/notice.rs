@@ -52,7 +52,8 @@ impl RepairNotice {
         };
         let (kind, why) = match error {
             _ if is_away => {
-                let is_read_only = matches!(error, StartupError::Storage { source, .. } if kind_of(source) == FailureKind::ReadOnly);
+                let is_read_only =
+                    matches!(error, StartupError::Storage { source, .. } if kind_of(source) == FailureKind::ReadOnly);
                 let kind = if is_read_only { FailureKind::ReadOnly } else { FailureKind::Backend };
                 (kind, format!("this node will start once its store is available: {error}"))
             }
@@ -106,7 +107,7 @@ impl RepairNotice {
 }
 
 /// A waiting node cannot authenticate anyone, so with access control it names only the kind of failure: `why` may quote data.
-pub(super) fn for_clients(config: &NodeConfig, kind: FailureKind, why: &str) -> String {
+fn for_clients(config: &NodeConfig, kind: FailureKind, why: &str) -> String {
     let mut status = NodeStatus { failure: Some(why.to_owned()), ..NodeStatus::default() };
     if AccessFloor::is_set_in(&config.node.data_dir) {
         status = status.into_public(kind);
