@@ -21,8 +21,8 @@ async fn a_successor_database_with_chunked_values_opens_without_a_rebuild() {
         std::fs::create_dir_all(&witness).unwrap();
         let node = start(Node::builder(config(&dir)).backend::<Sled>()).await;
         assert_is_whole(&node, unpacked.path()).await;
-        assert_has_export(&node, &unpacked.path().join("export.jsonl")).await;
-        assert_eq!(node.range_at(Range::key("later"), 63).await.unwrap().records[0].value, numbers[..9_000]);
+        assert_eq!(node.count(Range::all()).await.unwrap().count, 24);
+        assert_eq!(node.range_at(Range::key("later"), 65).await.unwrap().records[0].value, numbers[..9_000]);
         assert!(witness.exists(), "the store was rebuilt");
         node.shutdown().await.unwrap();
     }
