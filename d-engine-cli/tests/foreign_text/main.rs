@@ -65,7 +65,12 @@ fn no_marker_escapes(source: &str) {
         site.client("put k v --token-file user --timeout 1");
         let status = text(site.client("status -o json --token-file admin"));
         assert_lacks(&status, &[SECRET, PANIC]);
-        status.contains(if source == "panic" { "panicked" } else { DATA })
+        match source {
+            "panic" => status.contains("panicked"),
+            // A node that waits to reopen its store cannot verify a token, so it refers everyone to the log.
+            "backend" => status.contains("see the node's log") && !status.contains(DATA),
+            _ => status.contains(DATA),
+        }
     });
     node.wait_for_line(DATA);
     site.check_pages();
