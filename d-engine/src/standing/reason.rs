@@ -109,6 +109,8 @@ pub(crate) enum Reason {
     Unlisted { by: ClusterAt, id: NodeId, own: String },
     #[error("it was removed; to add it again, restart it with an empty data directory")]
     RemovedWhileEmpty,
+    #[error("the cluster that listed it has removed it; restart it to bootstrap a new cluster with cluster.peers")]
+    AddressFreed,
 
     // Its cluster cannot admit it yet.
     #[error(

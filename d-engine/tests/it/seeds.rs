@@ -339,7 +339,11 @@ async fn peers_found_no_cluster_until_the_one_that_lists_one_of_them_has_removed
     let other = start(config(&places, 4, &[]).id(4).peers(peers)).await;
     assert!(other.wait_ready(std::time::Duration::from_secs(1)).await.is_err());
     eventually(|| async { nodes[0].remove(3).await.map_err(|_| d_engine::ClientError::Busy) }).await;
+    reports(&claimed, "removed").await;
+    claimed.shutdown().await.unwrap();
+    let _restarted = start(config(&places, 3, &[]).id(3).peers(peers)).await;
     until_it_votes(&other).await;
+    assert_ne!(other.status().cluster, nodes[0].status().cluster);
 }
 
 #[tokio::test(flavor = "multi_thread")]

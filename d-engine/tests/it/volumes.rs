@@ -328,3 +328,28 @@ async fn without_repair_an_emptied_founder_waits_to_be_replaced_while_its_peers_
     assert_eq!(emptied.status().cluster, older);
     shut_down(survivors.into_iter().chain([emptied])).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn emptied_initial_members_found_no_cluster_while_a_later_member_calls_them() {
+    let net = OverTcp::new(4);
+    let start_founders = async || {
+        let mut founders = Vec::new();
+        for id in [3, 2, 1] {
+            let peers = (1..=3).map(|peer| (peer, net.address(peer).to_owned()));
+            founders.push(builder(net.config(id).peers(peers)).start().await.unwrap());
+        }
+        founders
+    };
+    let founders = start_founders().await;
+    let later = builder(net.config(4).join(net.address(1))).start().await.unwrap();
+    until_voter(&later, 4).await;
+    shut_down(founders).await;
+    (1..=3).for_each(|id| fs::remove_dir_all(net.directory(id)).unwrap());
+
+    let emptied = start_founders().await;
+    for node in &emptied {
+        until("the node is refused", || node.report().failure_kind == Some(FailureKind::NotAdmitted)).await;
+        assert_eq!(node.status().cluster, 0);
+    }
+    shut_down(emptied.into_iter().chain([later])).await;
+}

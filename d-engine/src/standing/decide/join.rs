@@ -62,6 +62,10 @@ pub(super) fn decide<'a>(me: &Me<'_>, seen: &'a Survey, memory: &mut Memory, now
             wait(explain::id_taken(me, member))
         }
         (FoundWithSeeds | JoinSeeds, Cluster(_, Absent)) if memory.was_member => wait(Reason::RemovedWhileEmpty),
+        // The operator has freed this address for the cluster in `cluster.peers`, which the next start founds.
+        (JoinAddress, Cluster(_, Absent)) if me.config.cluster.peers.len() > 1 && me.marker.is_none() => {
+            wait(Reason::AddressFreed)
+        }
         // A released version that reports no incarnations may well mean this directory.
         (FoundWithPeers | JoinAddress, Cluster(_, Former(member) | Likely(member)))
         | (JoinAddress, Cluster(_, Namesake(member)))

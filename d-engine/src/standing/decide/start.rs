@@ -14,8 +14,9 @@ pub(crate) fn starts_as_configured(me: &Me<'_>, has_entries: bool) -> bool {
         (FoundWithSeeds | JoinSeeds, _) => false,
         (JoinAddress | Wait, _) | (FoundWithPeers, Phase::Starting { is_durable: false }) => true,
         (FoundWithPeers, _) if has_entries || !is_lowest(me) => true,
-        (FoundWithPeers, _) if me.layout.is_alone() && me.config.is_networked() => false,
-        // Consensus stops the bootstrap if another initial member has data, and the running node does if a later member calls.
+        // A bootstrap takes one round trip, so it would finish before a member that joined later calls.
+        (FoundWithPeers, _) if me.config.is_networked() && (me.layout.is_alone() || !me.config.cluster.new) => false,
+        // Consensus stops the bootstrap if another initial member has data.
         (FoundWithPeers, _) => !me.config.repair.automatic,
     }
 }
