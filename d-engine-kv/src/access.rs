@@ -13,7 +13,7 @@ use d_engine_core::command::{
 use d_engine_core::{Error, Reader, Result, WriteBatch};
 
 use crate::fault::Fault;
-use crate::layout::{ACCESS_KEY, access_role_key, access_user_key};
+use crate::format::layout::{ACCESS_KEY, access_role_key, access_user_key};
 
 const SUBJECT: &str = "access settings of the key-value state machine";
 const VERSION: u8 = 1;

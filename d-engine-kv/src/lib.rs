@@ -9,62 +9,29 @@
 
 mod access;
 pub mod app;
-mod bookkeeping_cache;
-mod budget;
-mod change;
-mod changed_keys;
-#[doc(hidden)]
-pub mod checkpoint;
-mod cluster_label;
-mod count;
-mod deferred;
-mod deferred_delete;
-mod digest;
-mod evaluate;
+mod apply;
+mod chunk;
 mod fault;
-mod history_clock;
-mod history_ops;
-mod history_size;
-mod holds;
-mod inspect;
-mod installed;
-mod layout;
-mod lease_clock;
+mod format;
+mod history;
 mod leases;
 mod machine;
-mod outcome_buffer;
-mod overflow;
-mod overlay;
-mod past;
-mod past_range;
-mod query;
-mod record;
-mod record_buffer;
-mod records_size;
-mod removal;
-mod retention;
-mod retry;
-mod run;
-mod scan;
-mod seed;
+mod read;
 mod sessions;
 mod snapshot;
-mod snapshot_search;
-mod space;
-mod sparing;
-mod staging;
-mod stub;
+mod store;
 mod tables;
 mod threads;
-mod undo;
 mod watch;
 
 pub use app::Handler;
-pub use inspect::SnapshotContent;
 pub use machine::KvStateMachine;
-pub use seed::Seed;
-pub use snapshot::{INSTALL_IN_PLACE_BYTES, SNAPSHOT_FILE};
-pub use snapshot_search::checkpoint_position;
+#[doc(hidden)]
+pub use snapshot::checkpoint;
+pub use snapshot::inspect::SnapshotContent;
+pub use snapshot::portable::{INSTALL_IN_PLACE_BYTES, SNAPSHOT_FILE};
+pub use snapshot::search::checkpoint_position;
+pub use snapshot::seed::Seed;
 
 /// Compiles the example of the README.
 #[cfg(doctest)]

@@ -18,30 +18,32 @@ use d_engine_core::{
 };
 
 use crate::app::{self, Applied, Attached, Handler};
-use crate::bookkeeping_cache::BookkeepingCache;
-use crate::budget::{BUDGET_BYTES, Budget};
-use crate::checkpoint;
-use crate::cluster_label;
-use crate::deferred::Deferred;
-use crate::deferred_delete::SweptStore;
-use crate::digest;
-use crate::evaluate::evaluate;
-use crate::history_clock::{AGES_NODE, HistoryClock};
-use crate::layout::{BOOKKEEPING_KEY, Bookkeeping, StoreRange, advertised_key, history_key, store_key, with_store_key};
-use crate::lease_clock::LeaseClock;
-use crate::overflow::OverflowStore;
-use crate::overlay::Deferral;
-use crate::query::{Paging, answer};
-use crate::record::Record;
-use crate::records_size::RecordsSize;
-use crate::retention::Retention;
-use crate::retry::RetryStore;
-use crate::scan::{Present, Scan};
+use crate::apply::evaluate::evaluate;
+use crate::apply::records_size::RecordsSize;
+use crate::chunk::budget::{BUDGET_BYTES, Budget};
+use crate::chunk::overlay::Deferral;
+use crate::format::cluster_label;
+use crate::format::layout::{
+    BOOKKEEPING_KEY, Bookkeeping, StoreRange, advertised_key, history_key, store_key, with_store_key,
+};
+use crate::format::record::Record;
+use crate::history::clock::{AGES_NODE, HistoryClock};
+use crate::history::deferred::Deferred;
+use crate::history::retention::Retention;
+use crate::leases::clock::LeaseClock;
+use crate::read::bookkeeping_cache::BookkeepingCache;
+use crate::read::digest;
+use crate::read::query::{Paging, answer};
 use crate::sessions::idle::IdleClock;
-use crate::snapshot;
-use crate::staging::{self, Stage};
+use crate::snapshot::checkpoint;
+use crate::snapshot::portable;
+use crate::store::deferred_delete::SweptStore;
+use crate::store::overflow::OverflowStore;
+use crate::store::retry::RetryStore;
+use crate::store::scan::{Present, Scan};
+use crate::store::staging::{self, Stage};
+use crate::store::undo::{UndoShared, UndoStore};
 use crate::tables::{Jump, Tables};
-use crate::undo::{UndoShared, UndoStore};
 use crate::watch::{Watches, snapshot_history, stubs};
 
 /// The interval between progress messages, for watchers that request them.
@@ -409,9 +411,9 @@ impl KvStateMachine {
     fn install(&self, metadata: &SnapshotMetadata, path: &Path, is_durable: bool) -> Result<(), Error> {
         // A store may free its old contents first, so only an empty one is given a snapshot that has not been verified yet.
         let is_one_pass = !is_durable && self.book.now() == Bookkeeping::default();
-        let checkpoint = path.parent().filter(|dir| path.ends_with(snapshot::SNAPSHOT_FILE) && checkpoint::is_in(dir));
+        let checkpoint = path.parent().filter(|dir| path.ends_with(portable::SNAPSHOT_FILE) && checkpoint::is_in(dir));
         let verified =
-            (!is_one_pass && checkpoint.is_none()).then(|| snapshot::Verified::open(metadata, path)).transpose()?;
+            (!is_one_pass && checkpoint.is_none()).then(|| portable::Verified::open(metadata, path)).transpose()?;
         let mut live = write_lock(&self.applying);
         live.stale = true;
         self.app.interrupt_queries();
@@ -424,7 +426,7 @@ impl KvStateMachine {
                 verified.install(&*self.store, live.cluster, is_durable)
             }
             (None, Some(dir)) => checkpoint::install(metadata, dir, &*self.store, live.cluster, show),
-            (None, None) => snapshot::load(metadata, path, &*self.store, live.cluster, show),
+            (None, None) => portable::load(metadata, path, &*self.store, live.cluster, show),
         };
         let book = self.book.change(install).inspect_err(|_| self.show_stored_access())?;
         self.replaced(&mut live, book)?;
@@ -681,7 +683,7 @@ impl StateMachine for KvStateMachine {
                     book.last_applied
                 )));
             }
-            written = Some(snapshot::write(view, &book, &dir, self.compression)?);
+            written = Some(portable::write(view, &book, &dir, self.compression)?);
             Ok(())
         })?;
         if let Some(history) = self.watches.for_snapshot() {
@@ -699,7 +701,7 @@ impl StateMachine for KvStateMachine {
     }
 
     fn begin_snapshot(&self) -> Result<Option<Box<dyn SnapshotView>>, Error> {
-        snapshot::begin(self.store.clone(), self.compression, self.watches.for_snapshot())
+        portable::begin(self.store.clone(), self.compression, self.watches.for_snapshot())
     }
 
     fn begin_digest(&self) -> Result<Option<Box<dyn DigestView>>, Error> {

@@ -15,7 +15,7 @@ use d_engine_core::command::{CHOSEN_SESSION_MIN, KvReject, SessionHeader};
 use d_engine_core::{Error, KvOutcome, KvStore, Reader, Result, WriteBatch};
 use hashbrown::HashMap;
 
-use crate::layout::{result_key, session_key};
+use crate::format::layout::{result_key, session_key};
 use answers::{Answers, Kept, SHORT_BYTES};
 
 /// How many numbers, from the lowest unanswered on, may be in use at once. A rule of the replicated state.

@@ -6,11 +6,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 use d_engine_core::{Direction, Error, KvView, Reader, Result, WriteBatch};
 
 use crate::access::Access;
-use crate::installed::{Installed, Parts};
-use crate::layout::{APP_KEY, BOOKKEEPING_KEY, Place, SETTINGS_KEY, StoreRange, advertised_key};
-use crate::leases::Leases;
-use crate::scan::Scan;
+use crate::format::installed::{Installed, Parts};
+use crate::format::layout::{APP_KEY, BOOKKEEPING_KEY, Place, SETTINGS_KEY, StoreRange, advertised_key};
+use crate::leases::table::Leases;
 use crate::sessions::Sessions;
+use crate::store::scan::Scan;
 
 /// How many sessions there may be until a command says otherwise. A rule of the replicated state.
 const SESSION_LIMIT: u32 = 10_000;

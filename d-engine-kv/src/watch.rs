@@ -25,12 +25,12 @@ use d_engine_core::command::{KeySpan, KvWatch, WatchEnd, WatchMessage};
 use d_engine_core::sync::lock;
 use d_engine_core::{Error, KvStore, LogId, Result, WatchSink};
 
-use crate::change::{Change, Omission, Room};
-use crate::deferred::{self, Deferred};
-use crate::holds::Holds;
-use crate::layout::{Bookkeeping, with_store_key};
-use crate::record::Record;
-use crate::scan::Present;
+use crate::format::layout::{Bookkeeping, with_store_key};
+use crate::format::record::Record;
+use crate::history::change::{Change, Omission, Room};
+use crate::history::deferred::{self, Deferred};
+use crate::history::holds::Holds;
+use crate::store::scan::Present;
 use crate::tables::Settings;
 pub(crate) use history::History;
 

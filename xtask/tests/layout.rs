@@ -299,7 +299,14 @@ fn the_documents_name_files_that_exist() {
         let text = read(document);
         let here = root().join(document).parent().unwrap().to_path_buf();
         // From the document, the root, or the sources of a crate that it describes.
-        let crates = ["d-engine/src", "d-engine-api/src", "d-engine-net/src", "d-engine-raft/src", "d-engine-raft"];
+        let crates = [
+            "d-engine/src",
+            "d-engine-kv/src",
+            "d-engine-api/src",
+            "d-engine-net/src",
+            "d-engine-raft/src",
+            "d-engine-raft",
+        ];
         let places: Vec<_> = [here, root()].into_iter().chain(crates.map(|path| root().join(path))).collect();
         for path in named_paths(&text) {
             if !places.iter().any(|place| place.join(path).exists()) {

@@ -10,11 +10,11 @@ use super::context::{Context, Effects, Timer, split_mix};
 use super::effects::{self, Part};
 use super::view::View;
 use super::{Failure, Handler, Progress, check_not_retired, contain, edits, require};
+use crate::chunk::overlay::Overlay;
 use crate::fault::Fault;
-use crate::installed::Installed;
-use crate::layout::StoreRange;
-use crate::leases::Leases;
-use crate::overlay::Overlay;
+use crate::format::installed::Installed;
+use crate::format::layout::StoreRange;
+use crate::leases::table::Leases;
 use crate::tables::Tables;
 
 /// Ends a migration that never reports `Done`, at the same step on every replica.

@@ -21,7 +21,7 @@ use d_engine_core::{Direction, Error, Result};
 use super::rows::Staged;
 use super::view::{Fetch, View, Writes, is_row_key};
 use super::{Handler, Progress, check_command};
-use crate::installed::Installed;
+use crate::format::installed::Installed;
 
 const TIMERS: &[u8] = b".timers/";
 const DUE: &[u8] = b".due/";

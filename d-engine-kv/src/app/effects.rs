@@ -11,10 +11,10 @@ use d_engine_core::command::{AppError, SessionHeader, check_key};
 use d_engine_core::{Error, KvOutcome, KvReject, Reader, Result};
 
 use super::view::Writes;
+use crate::chunk::outcome_buffer::OutcomeBuffer;
+use crate::chunk::overlay::Overlay;
 use crate::fault::Fault;
-use crate::installed::Installed;
-use crate::outcome_buffer::OutcomeBuffer;
-use crate::overlay::Overlay;
+use crate::format::installed::Installed;
 use crate::tables::Tables;
 
 const SUBJECT: &str = "effects of an application";

@@ -15,7 +15,7 @@ use d_engine_core::{Direction, Error, KvStore, KvView, Result};
 use super::rows::is_full;
 use super::supervision::{in_store, must_outwait};
 use super::view::Rows as _;
-use crate::scan::Present;
+use crate::store::scan::Present;
 
 const PAGE_ROWS_MAX: usize = 1024;
 

@@ -5,7 +5,7 @@ use d_engine_core::{KvAnswer, KvQuery, KvReject, KvView, Result};
 
 use super::view::{Rows, View};
 use super::{Handler, check_command, contain, require};
-use crate::installed::Installed;
+use crate::format::installed::Installed;
 
 /// Answers the queries that the node asks for every call, or before it has started. Returns `None` for any other query.
 pub(crate) fn answer_without_state(

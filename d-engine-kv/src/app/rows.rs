@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use d_engine_core::{Direction, Error, Result};
 
-use crate::stub::ValueRef;
+use crate::format::stub::ValueRef;
 
 /// A page of a scan ends once its rows reach this many bytes.
 const PAGE_BYTES: usize = 4 << 20;

@@ -11,11 +11,11 @@ use super::patched::{LiveStore, Patch, Patches};
 use super::supervision::in_store;
 use super::view::{Rows, is_row_key};
 use super::{Handler, check_not_retired, queries, require};
-use crate::change::Change;
-use crate::installed::Installed;
-use crate::layout::Bookkeeping;
-use crate::record::Record;
-use crate::stub::is_stub;
+use crate::format::installed::Installed;
+use crate::format::layout::Bookkeeping;
+use crate::format::record::Record;
+use crate::format::stub::is_stub;
+use crate::history::change::Change;
 use crate::tables::Tables;
 
 /// Gives other threads access to an application's code and state. It does not keep the store open.

@@ -12,13 +12,13 @@ use super::merge::Emptied;
 use super::rows::{Page, Staged, is_full};
 pub(super) use super::rows::{Rows, Writes};
 use super::supervision::{halt_application, is_stack_short};
-use crate::installed::Installed;
-use crate::layout::{StoreRange, user_key, with_store_key};
-use crate::overlay::Overlay;
-use crate::record::Record;
-use crate::scan::{Present, Scan};
-use crate::staging::read_value;
-use crate::stub::ValueRef;
+use crate::chunk::overlay::Overlay;
+use crate::format::installed::Installed;
+use crate::format::layout::{StoreRange, user_key, with_store_key};
+use crate::format::record::Record;
+use crate::format::stub::ValueRef;
+use crate::store::scan::{Present, Scan};
+use crate::store::staging::read_value;
 
 /// A row that one command keeps rewriting stays in memory after this many staged values, which would otherwise fill the disk.
 const STAGINGS_MAX: u8 = 4;

@@ -15,7 +15,7 @@ use d_engine_core::command::KeySpan;
 use d_engine_core::compat::PopWhen as _;
 
 use super::dropped::Dropped;
-use crate::change::{Change, Omission, Room};
+use crate::history::change::{Change, Omission, Room};
 
 /// Changes that active watchers have not seen are kept up to this multiple of the byte limit.
 const WANTED_FACTOR: usize = 4;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use d_engine_core::command::KeySpan;
 use hashbrown::HashMap;
 
-use crate::layout::store_key;
+use crate::format::layout::store_key;
 
 /// Looks up watchers of single keys and prefixes in hash maps, and scans the watchers of other ranges linearly.
 #[derive(Debug, Default)]

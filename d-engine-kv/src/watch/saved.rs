@@ -15,7 +15,7 @@ use d_engine_core::{Error, LogId, Reader, Result};
 
 use super::dropped::Dropped;
 use super::history::History;
-use crate::change::Change;
+use crate::history::change::Change;
 
 const SUBJECT: &str = "watch history of the key-value state machine";
 const VERSION: u8 = 1;

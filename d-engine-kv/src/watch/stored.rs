@@ -6,11 +6,11 @@ use bytes::Bytes;
 use d_engine_core::command::KeySpan;
 use d_engine_core::{Direction, KvStore, KvView, Reader, Result};
 
-use crate::change::Change;
-use crate::holds::Holds;
-use crate::layout::{StoreRange, store_key, version_key, version_stem};
-use crate::past::{replaced_after, revision_of};
-use crate::scan::{Present, Scan};
+use crate::format::layout::{StoreRange, store_key, version_key, version_stem};
+use crate::history::change::Change;
+use crate::history::holds::Holds;
+use crate::history::past::{replaced_after, revision_of};
+use crate::store::scan::{Present, Scan};
 use crate::tables::Settings;
 
 /// A read ends once its records reach this many bytes.

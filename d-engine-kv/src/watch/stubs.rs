@@ -4,10 +4,10 @@
 use bytes::Bytes;
 use d_engine_core::{KvView, Result};
 
-use crate::change::{Change, Omission, Room};
-use crate::layout::user_key;
-use crate::staging::read_record;
-use crate::stub::{Stub, is_stub};
+use crate::format::layout::user_key;
+use crate::format::stub::{Stub, is_stub};
+use crate::history::change::{Change, Omission, Room};
+use crate::store::staging::read_record;
 
 /// Replaces the stubs for which there is room. `view` must not have the changes yet.
 pub(crate) fn resolve(changes: &mut [Change], view: &dyn KvView, room: Room) -> Result<()> {

@@ -14,9 +14,9 @@ use hashbrown::HashMap;
 use super::history::Wanted;
 use super::index::Index;
 use super::{Arrival, ProgressRequest, Shared, stored};
-use crate::change::Change;
-use crate::layout::user_key;
-use crate::record::Record;
+use crate::format::layout::user_key;
+use crate::format::record::Record;
+use crate::history::change::Change;
 
 /// A message ends once its changes reach this many bytes.
 const MESSAGE_BYTES: usize = 1 << 20;

@@ -24,7 +24,7 @@ use super::effects::{self, Verdict};
 use super::runtime::Runtime;
 use super::view::{View, Writes, is_row_key};
 use super::{Failure, Handler, Progress, check_command, contain, edits};
-use crate::installed::Installed;
+use crate::format::installed::Installed;
 use in_flight::InFlight;
 pub use quota::Limits;
 use quota::Quota;

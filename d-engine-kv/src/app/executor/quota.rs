@@ -14,7 +14,7 @@ use super::in_flight::InFlight;
 use crate::app::Retention;
 use crate::app::context::{EVENTS, ROW_OVERHEAD_BYTES, parse_digits};
 use crate::app::view::{Rows as _, Writes, is_row_key};
-use crate::installed::Installed;
+use crate::format::installed::Installed;
 
 /// The margin is an eighth of the quota, within these bounds.
 const MARGIN_BYTES: (i64, i64) = (256 << 10, 4 << 20);

@@ -9,7 +9,7 @@ use d_engine_core::command::AppError;
 
 use super::Executor;
 use super::task::{Task, Work};
-use crate::installed::Suspect;
+use crate::format::installed::Suspect;
 
 const MINUTE_MS: u64 = 60_000;
 /// How long a single strike is remembered. Most belong to the other commands of a batch.

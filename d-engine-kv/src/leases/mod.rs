@@ -1,0 +1,4 @@
+//! Leases: the replicated table, and the clock with which the leader expires them.
+
+pub(crate) mod clock;
+pub(crate) mod table;

@@ -1,0 +1,6 @@
+//! Queries, counts and digests of the state.
+
+pub(crate) mod bookkeeping_cache;
+pub(crate) mod count;
+pub(crate) mod digest;
+pub(crate) mod query;

@@ -1,0 +1,10 @@
+//! Wrappers that make every store look the same to the state machine, and scans over a store.
+
+pub(crate) mod deferred_delete;
+pub(crate) mod overflow;
+pub(crate) mod removal;
+pub(crate) mod retry;
+pub(crate) mod scan;
+pub(crate) mod space;
+pub(crate) mod staging;
+pub(crate) mod undo;
