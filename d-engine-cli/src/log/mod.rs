@@ -114,10 +114,11 @@ async fn read(target: &Target) -> Result<(View, BackendOptions), Failure> {
     let backend = d_engine::engine_of(&dir.join("..")).ok().flatten().unwrap_or(engine);
     let options = target.options.load(backend)?.to_backend_options();
     let view = View::read(engine, &dir, &options).await;
+    // If the store is on a server, opening a copy may take it over from the node.
+    let or_copy = if matches!(backend, Engine::Other(_)) { "" } else { ", or inspect a copy" };
     view.map(|view| (view.with_damaged_tail(), options)).map_err(|error| match error {
         Error::Locked { .. } => Failure::new(format!(
-            "{} is in use by a running node, so writes in progress could be reported as corruption; stop the node, or \
-             inspect a copy",
+            "{} is in use by a running node, so writes in progress could be reported as corruption; stop the node{or_copy}",
             dir.display()
         ))
         .next("d-engine status"),
