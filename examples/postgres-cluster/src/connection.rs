@@ -10,35 +10,26 @@ use std::time::Duration;
 
 use d_engine_core::{Error, Result};
 use tokio::runtime::{Builder, Runtime};
+use tokio_postgres::error::Severity;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Config, NoTls, Row};
-
-/// A server that has been silent for this long counts as gone.
-const TIMEOUT: Duration = Duration::from_secs(10);
 
 static RUNTIME: LazyLock<std::io::Result<Runtime>> =
     LazyLock::new(|| Builder::new_multi_thread().worker_threads(1).thread_name("postgres").enable_all().build());
 
 pub(crate) type Parameters<'a> = [(&'a (dyn ToSql + Sync), Type)];
 
-/// A session in one schema. Concurrent queries are pipelined.
+/// A connection without session state, because a pooler may run each transaction in another session.
 pub(crate) struct Connection(Client);
 
 impl Connection {
-    pub(crate) fn open(config: &Config, schema: &str) -> Result<Self> {
+    pub(crate) fn open(config: Config, timeout: Duration) -> Result<Self> {
         let runtime = RUNTIME.as_ref().map_err(Error::backend)?;
-        let mut config = config.clone();
-        config.tcp_user_timeout(TIMEOUT).keepalives_idle(TIMEOUT / 2).keepalives_interval(TIMEOUT / 10);
-        let connecting = runtime.spawn(async move { tokio::time::timeout(TIMEOUT, config.connect(NoTls)).await });
+        let connecting = runtime.spawn(async move { tokio::time::timeout(timeout, config.connect(NoTls)).await });
         let connected = wait(connecting).map_err(Error::backend)?;
         let (client, socket) = connected.map_err(|late| Error::unavailable("PostgreSQL", late))?.map_err(classify)?;
         runtime.spawn(socket);
-        let this = Self(client);
-        // The keepalives make the server release the lock of a client that has vanished.
-        let setup = "SELECT set_config('search_path', $1, false), set_config('lock_timeout', '2s', false),
-            set_config('tcp_keepalives_idle', '5', false), set_config('tcp_keepalives_interval', '1', false)";
-        this.query(setup, &[(&schema, Type::TEXT)])?;
-        Ok(this)
+        Ok(Self(client))
     }
 
     /// Runs a statement in one round trip.
@@ -58,17 +49,28 @@ impl Connection {
 
 /// Tells the node whether to retry. Every statement of this backend is safe to repeat.
 fn classify(error: tokio_postgres::Error) -> Error {
-    let text = error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"));
-    match error.code().map(|state| state.code()) {
-        Some("XX001" | "XX002") => Error::corrupt(format!("PostgreSQL: {text}")),
-        Some("55P03") => Error::unavailable("PostgreSQL", "another session holds a lock on this store"),
+    let Some(response) = error.as_db_error() else {
+        let text = error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"));
+        let is_away = error.is_closed() || error.source().is_some_and(|cause| cause.is::<std::io::Error>());
+        return if is_away {
+            Error::unavailable("PostgreSQL", text)
+        } else {
+            Error::backend(format!("PostgreSQL: {text}"))
+        };
+    };
+    // The response's detail is left out, because it can quote a row.
+    let text = response.message();
+    match response.code().code() {
+        // A damaged page or index.
+        "XX001" | "XX002" => Error::corrupt(format!("PostgreSQL: {text}")),
+        // If a full disk stops the whole server instead, the outcome is unknown.
+        "53100" if response.parsed_severity() == Some(Severity::Error) => {
+            Error::NoSpace { doing: "writing to PostgreSQL".into() }
+        }
+        // The timeout of a lock or of an idle transaction.
+        "55P03" | "25P03" => Error::unavailable("PostgreSQL", text),
         // A lost connection, a rollback, a lack of resources, or a server that is stopping or starting.
-        Some(code) if matches!(code.get(..2), Some("08" | "40" | "53" | "57")) => {
-            Error::unavailable("PostgreSQL", text)
-        }
-        None if error.is_closed() || error.source().is_some_and(|cause| cause.is::<std::io::Error>()) => {
-            Error::unavailable("PostgreSQL", text)
-        }
+        code if matches!(code.get(..2), Some("08" | "40" | "53" | "57")) => Error::unavailable("PostgreSQL", text),
         _ => Error::backend(format!("PostgreSQL: {text}")),
     }
 }

@@ -1,14 +1,18 @@
 //! A backend that keeps the Raft log and the data in PostgreSQL, through an async client.
 //!
-//! `store.rs` has the SQL, and `connection.rs` waits for it from synchronous methods.
+//! `store.rs` has the SQL, `fence.rs` checks each statement, and `connection.rs` runs it from synchronous methods.
 
 mod connection;
+mod fence;
+mod pool;
+mod schema;
 pub mod server;
 mod store;
 
 use std::path::Path;
 
-use d_engine_core::{Backend, BackendOption, BackendOptions, KvStorageEngine, Result};
+use d_engine_core::{Backend, BackendOption, BackendOptions, Error, KvStorageEngine, Result};
+use d_engine_file::Files;
 pub use store::PostgresStore;
 
 /// The [`Backend`] named `postgres`.
@@ -18,16 +22,39 @@ pub struct Postgres;
 impl Backend for Postgres {
     const NAME: &'static str = "postgres";
     const ABOUT: &'static str = "the log and the data in PostgreSQL";
-    const OPTIONS: &'static [BackendOption] = &[BackendOption::new("url", "the connection string").secret()];
+    const OPTIONS: &'static [BackendOption] = &[
+        BackendOption::new("url", "the connection string").secret(),
+        BackendOption::new("log", "where a new node keeps its log: postgres (the default) or file"),
+    ];
 
     type Log = KvStorageEngine<PostgresStore>;
     type Data = PostgresStore;
 
     fn open_log(dir: &Path, options: &BackendOptions) -> Result<Self::Log> {
-        KvStorageEngine::new(Self::open_data(dir, options)?)
+        if uses_file_log(dir, options)? {
+            Ok(KvStorageEngine::delegating_to(&Files::open_log(dir, options)?))
+        } else {
+            KvStorageEngine::new(Self::open_data(dir, options)?)
+        }
     }
 
     fn open_data(dir: &Path, options: &BackendOptions) -> Result<PostgresStore> {
         PostgresStore::open(dir, options.require("url")?)
+    }
+}
+
+/// An existing log stays where it is, because a new one would lack the node's entries and its vote.
+fn uses_file_log(dir: &Path, options: &BackendOptions) -> Result<bool> {
+    let has_files = dir.join("wal").try_exists()?;
+    let has_schema = dir.join(schema::FILE).try_exists()?;
+    match options.get("log") {
+        None => Ok(has_files),
+        Some("file") if !has_schema => Ok(true),
+        Some("postgres") if !has_files => Ok(false),
+        Some("file" | "postgres") => Err(Error::unsupported(format!(
+            "storage.options.log cannot move the existing log of {}; remove the option, or replace the member",
+            dir.display()
+        ))),
+        Some(_) => Err(Error::invalid("storage.options.log must be postgres or file")),
     }
 }

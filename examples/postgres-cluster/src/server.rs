@@ -27,7 +27,8 @@ impl Server {
         if dir.metadata()?.uid() == 0 {
             chown(&dir, Some(NOBODY), Some(NOBODY))?;
         }
-        let mut janitor = shell(&dir, r#"read -r _; pg_ctl stop -m immediate; rm -rf "$PWD""#)?;
+        let mut janitor =
+            shell(&dir, r#"read -r _; kill -9 "$(cat pooler.pid)"; pg_ctl stop -m immediate; rm -rf "$PWD""#)?;
         let janitor =
             janitor.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).spawn()?;
         let server = Self { dir, janitor };
@@ -57,7 +58,29 @@ impl Server {
         self.run(r#"pg_ctl start -l log -o "-h '' -p 5432 -k '$PWD'" || { tail log >&2; exit 1; }"#)
     }
 
-    fn run(&self, script: &str) -> Result<()> {
+    /// Starts PgBouncer in transaction mode, and returns its connection string. Call this only once.
+    ///
+    /// # Errors
+    /// Fails if PgBouncer is not installed.
+    pub fn start_pooler(&self) -> Result<String> {
+        self.run(
+            r#"PATH=$PATH:/usr/sbin
+            command -v pgbouncer || { echo 'PgBouncer is not installed; on Debian, run `apt install pgbouncer`' >&2; exit 1; }
+            printf '%s\n' '[databases]' "* = host='$PWD' port=5432 user=postgres" '[pgbouncer]' "unix_socket_dir=$PWD" \
+                auth_type=any pool_mode=transaction server_round_robin=1 server_login_retry=0 \
+                "pidfile=$PWD/pooler.pid" "logfile=$PWD/pooler.log" >pooler.ini
+            pgbouncer -d pooler.ini || exit 1
+            for _ in $(seq 600); do pg_isready -h "$PWD" -p 6432 -U postgres && exit; sleep 0.1; done
+            tail pooler.log >&2; exit 1"#,
+        )?;
+        Ok(format!("host='{}' port=6432 user=postgres", self.dir.display()))
+    }
+
+    /// Runs a shell script as the server's user, in the directory that contains the server's socket and its `data`.
+    ///
+    /// # Errors
+    /// Fails if the script does.
+    pub fn run(&self, script: &str) -> Result<()> {
         let output = shell(&self.dir, script)?.output()?;
         match output.status.code() {
             Some(0) => Ok(()),

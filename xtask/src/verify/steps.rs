@@ -598,8 +598,12 @@ const ETCD: Tool = Tool { name: "etcd, the test suites and user namespaces", is_
 const KUBERNETES: Tool = Tool { name: "Kubernetes' control plane", is_present: interop::has_kubernetes };
 const PATRONI: Tool = Tool { name: "Patroni and PostgreSQL", is_present: interop::has_patroni };
 const POSTGRES: Tool = Tool {
-    name: "PostgreSQL",
-    is_present: || std::path::Path::new("/usr/lib/postgresql").exists() || succeeds(Command::new("pg_ctl").arg("-V")),
+    name: "PostgreSQL and PgBouncer",
+    is_present: || {
+        let runs = |program: &str| succeeds(Command::new(program).arg("-V"));
+        (std::path::Path::new("/usr/lib/postgresql").exists() || runs("pg_ctl"))
+            && (runs("pgbouncer") || runs("/usr/sbin/pgbouncer"))
+    },
 };
 const CHROMIUM: Tool = Tool { name: "Chromium", is_present: || succeeds(Command::new("chromium").arg("--version")) };
 const BALANCERS: Tool = Tool { name: "HAProxy and nginx", is_present: || has_server("haproxy") && has_server("nginx") };

@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use d_engine::{Client, Range};
 use d_engine_harness::processes::LocalCluster;
-use postgres_cluster::PostgresStore;
 use postgres_cluster::server::Server;
 use three_nodes::write_through;
+
+use crate::assert_schemas;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_postgres-cluster");
 const URL: &str = "D_ENGINE__STORAGE__OPTIONS__URL";
@@ -34,15 +35,6 @@ fn run(server: &Server, dir: &Path, arguments: &str) {
 #[test]
 fn the_demo_runs() {
     assert!(Command::new(PROGRAM).status().unwrap().success());
-}
-
-#[test]
-fn a_copy_of_an_open_directory_is_locked_out() {
-    let (server, dir) = (Server::start().unwrap(), tempfile::tempdir().unwrap());
-    let _open = PostgresStore::open(&dir.path().join("original"), &server.url()).unwrap();
-    d_engine_core::directory::copy_dir(&dir.path().join("original"), &dir.path().join("copy")).unwrap();
-    let error = PostgresStore::open(&dir.path().join("copy"), &server.url()).err().unwrap();
-    assert!(error.to_string().contains("holds a lock"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -135,6 +127,8 @@ async fn backups_restores_and_recoveries_leave_a_running_cluster_alone() {
             std::thread::sleep(Duration::from_secs(1));
         }
     }
+    // Two for each member, for the recovered directory, and for the old one that the recovery keeps.
+    assert_schemas(&server, 10);
     assert_eq!(client.count(Range::prefix("")).await.unwrap().count, 2);
     run(&format!("verify --endpoints {}", cluster.address(1)));
 }
@@ -168,7 +162,56 @@ async fn a_snapshot_is_salvaged_when_its_server_is_gone() {
     let new = Server::start().unwrap();
     run(&new, dir.path(), "snapshot restore archive --dir restored --node-id 1 --members 1=127.0.0.1:1");
     run_with_consent(&new, "recover --force-new-cluster node --yes");
+    assert_schemas(&new, 4);
     for name in ["restored", "node"] {
         assert!(start(&new, name).await.get("key").await.unwrap().value.is_some(), "{name}");
     }
+}
+
+async fn start_alone(server: &Server, dir: &Path, log: &str) -> d_engine::Node {
+    let config = d_engine::NodeConfig::for_dir(dir).backend_option("url", server.url()).backend_option("log", log);
+    let builder = d_engine::Node::builder(config.request_timeout_ms(60_000));
+    let node = builder.backend::<postgres_cluster::Postgres>().start().await.unwrap();
+    node.wait_ready(Duration::from_secs(60)).await.unwrap();
+    node
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_salvage_drops_its_own_schemas_and_keeps_those_of_the_node() {
+    for (log, schemas) in [("postgres", 2), ("file", 1)] {
+        let server = Server::start().unwrap();
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("node");
+        let node = start_alone(&server, &dir, log).await;
+        // These commands open copies of the stores, which would fence a running node.
+        for arguments in ["log check node", "snapshot save --dir node archive"] {
+            let mut command = Command::new(PROGRAM);
+            command.current_dir(parent.path()).env(URL, server.url()).args(arguments.split(' '));
+            assert!(!command.output().unwrap().status.success(), "{arguments}");
+        }
+        node.put("key", "x").await.unwrap();
+        node.shutdown().await.unwrap();
+        let name = std::fs::read(dir.join("kv/SCHEMA")).unwrap();
+        std::fs::write(dir.join("kv/SCHEMA"), "damaged").unwrap();
+        run(&server, parent.path(), "snapshot save --dir node archive");
+        assert_schemas(&server, schemas);
+        std::fs::write(dir.join("kv/SCHEMA"), name).unwrap();
+        assert!(start_alone(&server, &dir, log).await.get("key").await.unwrap().value.is_some());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_file_log_restores_the_commits_that_a_failover_loses() {
+    let server = Server::start().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    for (key, script) in [("early", "cp -a data old"), ("late", "rm -r data && mv old data")] {
+        let node = start_alone(&server, dir.path(), "file").await;
+        node.put(key, "x").await.unwrap();
+        node.shutdown().await.unwrap();
+        server.crash().unwrap();
+        server.run(script).unwrap();
+        server.restart().unwrap();
+    }
+    let node = start_alone(&server, dir.path(), "file").await;
+    assert_eq!(node.count(Range::all()).await.unwrap().count, 2);
 }

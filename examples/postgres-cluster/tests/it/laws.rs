@@ -9,11 +9,12 @@ use postgres_cluster::server::Server;
 
 /// Tells the suite's child processes where the server is.
 const URL: &str = "POSTGRES_CLUSTER_LAWS_URL";
-const SYNCHRONOUS_COMMIT: &str = "POSTGRES_CLUSTER_LAWS_COMMIT";
 
 #[allow(unsafe_code, reason = "this program accesses the environment only through std, which locks it")]
 static SERVER: LazyLock<Server> = LazyLock::new(|| {
     let server = Server::start().unwrap();
+    // The store must not rely on the server's defaults.
+    crate::sql(&server, "ALTER ROLE postgres SET synchronous_commit = off; CREATE PUBLICATION changes FOR ALL TABLES");
     unsafe { std::env::set_var(URL, server.url()) };
     server
 });
@@ -23,8 +24,7 @@ struct OnServer;
 impl Exceptions for OnServer {
     fn backend_options() -> BackendOptions {
         let url = std::env::var(URL).unwrap_or_else(|_| SERVER.url());
-        let commit = std::env::var(SYNCHRONOUS_COMMIT).unwrap_or_else(|_| "on".to_owned());
-        BackendOptions::default().with("url", format!("{url} options='-c synchronous_commit={commit}'"))
+        BackendOptions::default().with("url", url)
     }
 
     fn crash_server() -> Result<()> {
@@ -35,12 +35,11 @@ impl Exceptions for OnServer {
 backend_tests!(Postgres, OnServer);
 
 #[test]
-fn the_laws_fail_without_synchronous_commit() {
+fn the_stores_match_the_model_behind_a_pooler() {
+    let server = Server::start().unwrap();
     let mut laws = std::process::Command::new(std::env::current_exe().unwrap());
-    let output = laws.arg("power_cut").env_remove(URL).env(SYNCHRONOUS_COMMIT, "off").output().unwrap();
+    laws.args(["::random_histories_match_the_model", "::concurrent_calls_match_the_model"]);
+    let output = laws.env(URL, server.start_pooler().unwrap()).output().unwrap();
     let report = String::from_utf8_lossy(&output.stdout);
-    println!("{report}");
-    for suite in ["storage_engine_laws", "kv_store_laws"] {
-        assert!(report.lines().any(|line| line.contains(suite) && line.ends_with("FAILED")), "{suite}");
-    }
+    assert!(report.contains("ok. 4 passed"), "{report}");
 }

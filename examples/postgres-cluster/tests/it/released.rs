@@ -20,6 +20,7 @@ async fn the_database_of_2beae93_opens_whole() {
     let (client, connection) = tokio_postgres::connect(&server.url(), tokio_postgres::NoTls).await.unwrap();
     tokio::spawn(connection);
     client.batch_execute(&fs::read_to_string(dir.join("database.sql")).unwrap()).await.unwrap();
+    client.batch_execute("CREATE PUBLICATION changes FOR ALL TABLES").await.unwrap();
 
     for _ in 0..2 {
         let config = NodeConfig::for_dir(dir.join("node")).backend_option("url", server.url());
