@@ -14,6 +14,7 @@ use d_engine_core::{Direction, KeyRange, KvStore, Result, WriteBatch, WriteOp};
 
 use crate::database::{Content, Database};
 use crate::generation::has_leftovers;
+use crate::mirror::Mirror;
 use crate::trees::Trees;
 
 /// The default size of the cache.
@@ -33,7 +34,7 @@ const PAUSE: Duration = Duration::from_millis(1);
 pub struct SledKvStore {
     current: RwLock<Arc<Trees>>,
     /// Held by every write. An unfinished copy gets the writes too; it is taken out if it misses one.
-    copy: Mutex<Option<Arc<Trees>>>,
+    copy: Mutex<Option<Mirror>>,
     /// Held while a second database exists. It is locked before `copy`.
     replacing: Mutex<()>,
     /// The calls of `replace_all` that wait for `replacing`. They make a copy of the current contents pointless.
@@ -78,29 +79,40 @@ impl SledKvStore {
         Arc::clone(&read_lock(&self.current))
     }
 
+    /// The cache with which a new database is written, if a full one would add up to `overlap_bytes` to the store's memory.
+    ///
+    /// sled cannot resize a cache, and reopening reads the whole file, so a small cache is used only where it saves memory.
+    fn initial_cache_bytes(&self, overlap_bytes: u64) -> u64 {
+        if overlap_bytes > REPLACEMENT_CACHE_BYTES {
+            self.cache_bytes.min(REPLACEMENT_CACHE_BYTES)
+        } else {
+            self.cache_bytes
+        }
+    }
+
+    /// Reopens the new database with the full cache. `next` must be its only handle.
+    fn reopen(&self, next: Arc<Trees>) -> Result<Arc<Trees>> {
+        next.flush()?;
+        drop(next);
+        d_engine_core::release_free_memory();
+        Ok(Arc::new(Trees::open(self.current().database.open_successor(self.cache_bytes)?)?))
+    }
+
     /// Writes the pairs to a new database.
     fn build(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<Arc<Trees>> {
         let old = self.current();
-        // sled cannot resize a cache. Reopening reads the whole file, so it is avoided if the old cache holds little.
-        let needs_small_cache =
-            self.cache_bytes.min(old.database.disk_bytes().unwrap_or(u64::MAX)) > REPLACEMENT_CACHE_BYTES;
-        let cache_bytes = if needs_small_cache { REPLACEMENT_CACHE_BYTES } else { self.cache_bytes };
-        let mut next = Trees::open(old.database.successor(cache_bytes)?)?;
+        let cache_bytes = self.initial_cache_bytes(old.database.disk_bytes().unwrap_or(u64::MAX));
+        let next = Arc::new(Trees::open(old.database.successor(cache_bytes)?)?);
         next.fill(sorted)?;
-        if needs_small_cache {
-            next.flush()?;
-            drop(next);
-            d_engine_core::release_free_memory();
-            next = Trees::open(old.database.open_successor(self.cache_bytes)?)?;
-        }
-        Ok(Arc::new(next))
+        if cache_bytes < self.cache_bytes { self.reopen(next) } else { Ok(next) }
     }
 
     /// Copies all pairs to a new database, switches to it, and returns the old one. Returns `None` if that was cancelled, or if the copy
     /// has missed a write.
-    fn move_to_copy(&self, is_cancelled: &dyn Fn() -> bool) -> Result<Option<Arc<Trees>>> {
-        let next = Arc::new(Trees::open(self.current().database.successor(self.cache_bytes)?)?);
-        *lock(&self.copy) = Some(Arc::clone(&next));
+    fn move_to_copy(&self, live_bytes: u64, is_cancelled: &dyn Fn() -> bool) -> Result<Option<Arc<Trees>>> {
+        let cache_bytes = self.initial_cache_bytes(live_bytes);
+        let mut next = Arc::new(Trees::open(self.current().database.successor(cache_bytes)?)?);
+        *lock(&self.copy) = Some(Mirror::Open(Arc::clone(&next)));
         let mut last = Bytes::new();
         loop {
             std::thread::sleep(PAUSE);
@@ -121,8 +133,17 @@ impl SledKvStore {
         }
         // Most of the fsync happens while writes continue.
         next.database.flush()?;
+        if cache_bytes < self.cache_bytes {
+            match &mut *lock(&self.copy) {
+                Some(mirror) => *mirror = Mirror::CLOSED,
+                None => return Ok(None),
+            }
+            next = self.reopen(next)?;
+        }
         let mut copy = lock(&self.copy);
-        copy.take().map(|next| self.switch_to(next)).transpose()
+        let Some(mirror) = copy.take() else { return Ok(None) };
+        mirror.finish(&next)?;
+        self.switch_to(next).map(Some)
     }
 
     /// Durably makes `next` the current database, and returns the old one. The caller keeps writes out.
@@ -175,9 +196,14 @@ impl KvStore for SledKvStore {
 
     fn write(&self, batch: WriteBatch) -> Result<()> {
         let mut copy = lock(&self.copy);
+        while copy.as_ref().is_some_and(Mirror::is_full) {
+            drop(copy);
+            std::thread::sleep(PAUSE);
+            copy = lock(&self.copy);
+        }
         let next = copy.take().map(|next| (next, batch.clone()));
         self.current().write(batch)?;
-        *copy = next.and_then(|(next, batch)| next.write(batch).is_ok().then_some(next));
+        *copy = next.and_then(|(mut next, batch)| next.write(batch).is_ok().then_some(next));
         Ok(())
     }
 
@@ -204,7 +230,7 @@ impl KvStore for SledKvStore {
             return Ok(());
         }
         self.current().database.check_space(usize::try_from(live_bytes).unwrap_or(usize::MAX))?;
-        let old = self.move_to_copy(is_cancelled);
+        let old = self.move_to_copy(live_bytes, is_cancelled);
         // Closing an abandoned copy syncs it, which writes must not wait for.
         let abandoned = lock(&self.copy).take();
         drop(abandoned);

@@ -40,6 +40,7 @@ mod journal;
 mod kv_store;
 mod log_store;
 mod meta_store;
+mod mirror;
 mod scan;
 mod trees;
 

@@ -109,6 +109,28 @@ fn a_replacement_is_a_new_database_even_while_space_is_being_returned() {
 }
 
 #[test]
+fn a_copy_that_is_reopened_with_the_full_cache_misses_no_write() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(SledKvStore::open(dir.path()).unwrap());
+    // A leftover generation is worth a copy at any size.
+    sled::open(dir.path().join("sled")).unwrap().open_tree("data-0000000000000001").unwrap().flush().unwrap();
+    let store = open_once_released(dir.path());
+    let mut written = 0_u32;
+    std::thread::scope(|scope| {
+        let copying = scope.spawn(|| store.reclaim_space(9 << 20, &|| false).unwrap());
+        while !copying.is_finished() {
+            let mut batch = WriteBatch::new();
+            batch.put(written.to_be_bytes().to_vec(), "value");
+            store.write(batch).unwrap();
+            written += 1;
+            std::thread::sleep(std::time::Duration::from_micros(200));
+        }
+    });
+    assert!(!dir.path().join("sled").exists());
+    assert_eq!((0..written).find(|key| store.get(&key.to_be_bytes()).unwrap().is_none()), None);
+}
+
+#[test]
 fn the_generation_that_an_earlier_version_installed_stays_current() {
     let dir = tempfile::tempdir().unwrap();
     drop(SledKvStore::open(dir.path()).unwrap());
@@ -118,13 +140,18 @@ fn the_generation_that_an_earlier_version_installed_stays_current() {
     db.open_tree("data-0000000000000004").unwrap().insert("key", "interrupted").unwrap();
     db.flush().unwrap();
     drop(db);
-    let store = loop {
-        match SledKvStore::open(dir.path()) {
+    let store = open_once_released(dir.path());
+    assert_eq!(store.get(b"key").unwrap().unwrap(), "installed");
+}
+
+/// sled's threads hold its lock for a moment after the last handle is dropped.
+fn open_once_released(dir: &Path) -> SledKvStore {
+    loop {
+        match SledKvStore::open(dir) {
             Err(Error::Locked { .. }) => std::thread::yield_now(),
             opened => break opened.unwrap(),
         }
-    };
-    assert_eq!(store.get(b"key").unwrap().unwrap(), "installed");
+    }
 }
 
 /// Changes the log behind the store's back, through sled.
