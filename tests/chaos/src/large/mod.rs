@@ -19,10 +19,11 @@ use phases::{Phase, Trial};
 use site::{Setup, Site};
 
 const ENGINE: &str = "redb";
-/// The default limit is below the manual's bound, because the time of a run grows with it. With 96 MiB, ordinary writes abort a node.
-const MEMORY_MIB: u64 = 128;
-/// The manual's bound for the cache of these nodes. RocksDB's write buffers do not shrink with the limit.
-const ROCKSDB_MEMORY_MIB: u64 = 208;
+/// redb's limit is below the manual's bound, because the time of a run grows with it. With 96 MiB, ordinary writes abort a node.
+const REDB_MEMORY_MIB: u64 = 128;
+/// The manual's bound for the cache of these nodes. RocksDB's write buffers and the second database of a sled copy do not shrink
+/// with the limit.
+const MEMORY_MIB: u64 = 208;
 
 #[derive(clap::Args)]
 pub(crate) struct Large {
@@ -70,8 +71,7 @@ impl Large {
                 "the {engine} engine keeps its data in memory; use redb, rocksdb or sled with --large"
             ));
         }
-        let memory_mib =
-            memory_mib.unwrap_or(if engine.starts_with("rocksdb") { ROCKSDB_MEMORY_MIB } else { MEMORY_MIB });
+        let memory_mib = memory_mib.unwrap_or(if engine == "redb" { REDB_MEMORY_MIB } else { MEMORY_MIB });
         if !(64..=2048).contains(&memory_mib) {
             return Err("--large requires a --memory-mib from 64 to 2048".to_owned());
         }
