@@ -24,6 +24,40 @@ fn a_cluster_whose_machines_all_have_other_addresses_goes_on() {
 }
 
 #[test]
+fn a_voter_is_listed_at_the_address_of_another_only_once_that_one_has_moved() {
+    for is_emptied in [false, true] {
+        let mut cluster = Cluster::start();
+        cluster.run(&["put", "k", "v"]).ok();
+        cluster.servers.drain(1..).for_each(Server::kill);
+        let listed = cluster.addresses.clone();
+        cluster.addresses.swap(1, 2);
+        let second = cluster.node(2);
+        let first = &cluster.servers[0];
+        let client = d_engine_net::Client::new([&first.address]).unwrap();
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        eventually("the move is refused", || {
+            let events = runtime.block_on(client.report_of(&first.address)).unwrap_or_default().events;
+            events.iter().any(|event| event.text.contains("`d-engine member remove 3`"))
+        });
+        for leader in [1, 2] {
+            cluster.make_leader(leader);
+            eventually("both voters serve", || [first, &second].iter().all(|it| it.run(&["put", "k", "w"]).code == 0));
+            assert_eq!(members_at(first), listed);
+        }
+
+        if is_emptied {
+            std::fs::remove_dir_all(cluster.data(3)).unwrap();
+        }
+        let third = cluster.node(3);
+        if is_emptied {
+            first.run(&["member", "replace", "3", "3", &third.address]).ok();
+        }
+        eventually("the swap is recorded", || members_at(first) == cluster.addresses);
+        eventually("the third voter serves", || third.run(&["get", "k", "--local"]).out.trim_end() == "w");
+    }
+}
+
+#[test]
 fn a_member_that_listens_elsewhere_is_followed_whether_it_leads_or_not() {
     let mut cluster = Cluster::start();
     for id in [1, 2, 3] {

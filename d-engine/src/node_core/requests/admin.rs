@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::event_loop::Refusal;
 use crate::node_core::members;
 use crate::node_core::tasks::checks;
-use crate::node_core::tasks::membership::promotion;
+use crate::node_core::tasks::membership::{addresses, promotion};
 use crate::node_core::{NodeCore, outcome_of_write};
 use crate::transport::Attempt;
 
@@ -89,7 +89,7 @@ impl NodeCore {
             }
             Operation::Replace { old, node, address, promote } => {
                 let incarnation = self.probe(node, &address, &status, Some(old)).await?;
-                if promote {
+                if promote && !addresses::will_be_vacated(self, &address, old, &status) {
                     self.check_new_voter(node, &address, &status, Some(old))?;
                 }
                 let replace = Change::Replace { old, node, incarnation, address };
@@ -99,8 +99,11 @@ impl NodeCore {
                 replace
             }
             Operation::Move { node, address } => {
-                // Members that swap addresses share one until both have moved, so a member that responds there may take it.
+                // Members that swap addresses share one until both have moved.
                 if let Err(taken) = self.check_new_voter(node, &address, &status, None) {
+                    if status.membership.is_voter(node) && !addresses::will_be_vacated(self, &address, node, &status) {
+                        return Err(taken);
+                    }
                     self.probe(node, &address, &status, None).await.map_err(|_| taken)?;
                 }
                 Change::SetAddress { node, address }
@@ -137,10 +140,13 @@ impl NodeCore {
             return Ok(());
         }
         let Some(holder) = there.into_iter().find(|voter| Some(*voter) != leaving) else { return Ok(()) };
-        let why = format!(
-            "two voters cannot share an address, and node {holder} is listed at {address}. If node {node} takes its place, \
-             first run `d-engine member remove {holder}`"
-        );
+        let advice = match addresses::whereabouts(self, holder, status) {
+            Some(found) if found != address => {
+                format!("It now runs at {found}; if a voter that is down is listed there, start or remove that voter")
+            }
+            _ => format!("If node {node} takes its place, first run `d-engine member remove {holder}`"),
+        };
+        let why = format!("two voters cannot share an address, and node {holder} is listed at {address}. {advice}");
         Err(Reason::Unsupported { why }.into())
     }
 

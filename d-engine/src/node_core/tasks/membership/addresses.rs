@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use d_engine_api::Operation;
 use d_engine_api::admission::Forward;
-use d_engine_core::Member;
+use d_engine_api::{ClientError, Operation, Reason};
+use d_engine_core::{Member, Membership};
 use d_engine_raft::{NodeId, Status};
 
 use crate::node_core::NodeCore;
@@ -30,6 +30,8 @@ pub(crate) struct Addresses {
     said: BTreeMap<NodeId, (u128, String)>,
     /// How many looks in a row have found a member at this address alone.
     found: BTreeMap<NodeId, (String, u32)>,
+    /// The refusal that was last logged for each member's move.
+    refusals: BTreeMap<NodeId, String>,
 }
 
 impl Addresses {
@@ -111,10 +113,56 @@ async fn has_the_members_log(core: &NodeCore, member: &Member, address: &str, st
 }
 
 async fn move_member(core: &Arc<NodeCore>, node: NodeId, address: String, leads: bool) {
-    tracing::info!(node, address, "a member's address has changed");
-    if let Err(error) = core.operate(Operation::Move { node, address }, Forward::unless(leads)).await {
-        tracing::debug!(node, %error, "failed to update the member's address; will retry");
+    match core.operate(Operation::Move { node, address: address.clone() }, Forward::unless(leads)).await {
+        Ok(_) => {
+            lock(&core.addresses).refusals.remove(&node);
+            tracing::info!(node, address, "a member's address has changed");
+        }
+        Err(ClientError::Rejected { why: Reason::Unsupported { why } }) => {
+            let logged = lock(&core.addresses).refusals.insert(node, why.clone());
+            if logged.as_ref() != Some(&why) {
+                let text = format!("node {node} is still listed at its former address: {why}");
+                tracing::warn!("{text}");
+                core.view.events.note(text);
+            }
+        }
+        Err(error) => tracing::debug!(node, %error, "failed to update the member's address; will retry"),
     }
+}
+
+/// On the leader: whether the voters that are listed at `address` can move away, once `leaving` has given up its own address.
+pub(crate) fn will_be_vacated(core: &NodeCore, address: &str, leaving: NodeId, status: &Status) -> bool {
+    can_vacate(&status.membership, address, leaving, |voter| whereabouts(core, voter, status))
+}
+
+/// On the leader: the address of a member that is responding.
+pub(crate) fn whereabouts(core: &NodeCore, node: NodeId, status: &Status) -> Option<String> {
+    if node == status.node {
+        return Some(core.config.advertised());
+    }
+    status.peers.iter().find(|peer| peer.node == node && core.is_active(peer))?;
+    let advertised = lock(&core.addresses).said.get(&node).map(|(_, address)| address.clone());
+    advertised.or_else(|| core.transport.reached_at(node))
+}
+
+/// Each voter at `address` must run elsewhere, and so must the voters that it displaces in turn.
+fn can_vacate(
+    membership: &Membership,
+    address: &str,
+    leaving: NodeId,
+    locate: impl Fn(NodeId) -> Option<String>,
+) -> bool {
+    let mut needed = vec![address.to_owned()];
+    let mut staying =
+        Vec::from_iter(membership.members.iter().filter(|it| it.node != leaving && membership.is_voter(it.node)));
+    let is_among = |needed: &[String], address: &str| needed.iter().any(|it| it.eq_ignore_ascii_case(address));
+    while let Some(position) = staying.iter().position(|voter| is_among(&needed, &voter.address)) {
+        match locate(staying.swap_remove(position).node) {
+            Some(found) if !is_among(&needed, &found) => needed.push(found),
+            _ => return false,
+        }
+    }
+    true
 }
 
 /// Whether the address in the membership cannot mean the one at which a member is found. A name with the same port may be that of
@@ -163,6 +211,24 @@ mod tests {
         assert!(addresses.is_as_said(&member));
         addresses.note(2, 20, None);
         assert!(addresses.said.is_empty() && !addresses.is_as_said(&member));
+    }
+
+    #[test]
+    fn an_address_is_vacated_only_if_every_displaced_voter_runs_elsewhere() {
+        let voters =
+            (1..).zip(["a", "b", "c"]).map(|(id, at)| Member::new(id, 1, at, d_engine_core::MemberKind::Voter));
+        let membership = Membership::new(1, voters.collect(), d_engine_core::ClusterSettings::default());
+        for (case, second, third, expected) in [
+            ("a swap", Some("a"), None, true),
+            ("a rotation", Some("c"), Some("a"), true),
+            ("a free address", Some("d"), None, true),
+            ("a dead voter", None, Some("c"), false),
+            ("a voter that stays", Some("b"), Some("c"), false),
+            ("a chain that ends at a dead voter", Some("c"), None, false),
+        ] {
+            let locate = |voter| if voter == 2 { second } else { third }.map(str::to_owned);
+            assert_eq!(can_vacate(&membership, "b", 1, locate), expected, "{case}");
+        }
     }
 
     #[test]
