@@ -80,6 +80,8 @@ pub(crate) struct Memory {
     pub(crate) cluster: Option<u128>,
     /// The clusters that have a claim on this empty node, each with the addresses at which it has responded.
     claims: BTreeMap<u128, BTreeSet<String>>,
+    /// The clusters that have called this empty node. Each has the caller's address until it has responded.
+    calls: BTreeMap<u128, Option<String>>,
     /// That cluster has listed this node, so its absence is a removal, and not an addition that the next leader has discarded.
     was_member: bool,
     /// The incarnation that a leader lists for this node, and that leader's term and last index when it first did.
@@ -97,7 +99,10 @@ pub(crate) struct Memory {
 pub(crate) fn must_survey(me: &Me<'_>, callers: &[Hello], is_led: bool, memory: &mut Memory, now: Duration) -> bool {
     let config = me.config;
     match (me.status.cluster, Intent::of(me)) {
-        (0, Intent::FoundWithPeers) => config.repair.automatic || !callers.is_empty() || !memory.claims.is_empty(),
+        (0, Intent::FoundWithPeers) => {
+            let is_awaited = !memory.claims.is_empty() || memory.calls.values().any(Option::is_some);
+            config.repair.automatic || !callers.is_empty() || is_awaited
+        }
         (0, _) => true,
         _ if !is_led || me.marker.is_some() || memory.standing.is_out() => true,
         _ if callers.iter().any(|caller| me.may_yield_to(caller.cluster)) => true,

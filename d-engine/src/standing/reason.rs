@@ -57,8 +57,8 @@ pub(crate) enum Reason {
     )]
     Called { by: ClusterAt, own: String },
     #[error(
-        "{by} is calling this node, and may list it, but does not respond; fix the connection, or set cluster.id to the \
-         cluster that this node should join"
+        "{by} has called this node, and may list it, but does not respond; fix the connection, or set cluster.id to the \
+         cluster that this node should join. If the caller is gone, restart this node"
     )]
     CallerIsSilent { by: ClusterAt },
     #[error(

@@ -226,6 +226,11 @@ impl Survey {
         self.responses.iter().any(|other| other.address == address)
     }
 
+    /// Whether a caller, or another member of its cluster, has responded.
+    pub(super) fn has_heard(&self, cluster: u128, address: &str) -> bool {
+        self.best_of(cluster).is_some() || self.has_response_from(address)
+    }
+
     pub(super) fn asked(&self) -> Asked {
         Asked(self.addresses.iter().map(|address| (address.clone(), self.failures.get(address).cloned())).collect())
     }

@@ -2,7 +2,7 @@
 
 use d_engine_api::{Hello, MemberStatus};
 
-use super::Me;
+use super::{Me, Memory};
 use crate::file_names::REPAIR;
 use crate::standing::reason::{ClusterAt, Reason};
 use crate::standing::survey::{Other, Survey};
@@ -66,10 +66,12 @@ pub(super) fn called(me: &Me<'_>, caller: &Hello) -> Reason {
     Reason::Called { by: cluster_of(caller), own: me.config.advertised() }
 }
 
-pub(super) fn silent_caller(seen: &Survey) -> Option<Reason> {
-    let is_silent = |it: &&Hello| seen.best_of(it.cluster).is_none() && !seen.has_response_from(&it.address);
-    let caller = seen.callers.iter().find(is_silent)?;
-    Some(seen.after_asking(Reason::CallerIsSilent { by: cluster_of(caller) }))
+/// A caller that has never responded still counts after it has stopped calling.
+pub(super) fn silent_caller(seen: &Survey, memory: &Memory) -> Option<Reason> {
+    let calling = seen.callers.iter().map(cluster_of);
+    let earlier = memory.calls.iter().filter_map(|(&cluster, at)| Some(ClusterAt { cluster, address: at.clone()? }));
+    let by = calling.chain(earlier).find(|caller| !seen.has_heard(caller.cluster, &caller.address))?;
+    Some(seen.after_asking(Reason::CallerIsSilent { by }))
 }
 
 fn cluster_of(caller: &Hello) -> ClusterAt {

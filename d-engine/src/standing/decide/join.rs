@@ -16,6 +16,8 @@ use crate::standing::survey::{Other, Survey};
 
 /// Seeds that are started together need not report each other.
 const SEED_PATIENCE: Duration = Duration::from_secs(1);
+/// The maximum number of calling clusters that a node remembers.
+const CALLS_MAX: usize = 64;
 
 /// Decides for a node that no cluster has welcomed yet.
 pub(super) fn decide<'a>(me: &Me<'_>, seen: &'a Survey, memory: &mut Memory, now: Duration) -> Decision<'a> {
@@ -88,6 +90,14 @@ fn remember(me: &Me<'_>, seen: &Survey, finding: Finding<'_>, memory: &mut Memor
             None => memory.claims.retain(|claimant, at| *claimant != cluster && !at.contains(&other.address)),
         }
     }
+    for caller in &seen.callers {
+        if memory.calls.len() < CALLS_MAX {
+            memory.calls.entry(caller.cluster).or_insert_with(|| Some(caller.address.clone()));
+        }
+    }
+    for (cluster, address) in &mut memory.calls {
+        address.take_if(|address| seen.has_heard(*cluster, address));
+    }
     match finding {
         Nothing | Caller(_) | Stranger(_) => {}
         TwoClusters(..) | Cluster(_, OtherId(_)) => memory.cluster = memory.cluster.or(Some(0)),
@@ -95,7 +105,8 @@ fn remember(me: &Me<'_>, seen: &Survey, finding: Finding<'_>, memory: &mut Memor
             let theirs = source.status();
             if memory.cluster != Some(theirs.cluster) {
                 let claims = std::mem::take(&mut memory.claims);
-                *memory = Memory { cluster: Some(theirs.cluster), claims, ..Memory::default() };
+                let calls = std::mem::take(&mut memory.calls);
+                *memory = Memory { cluster: Some(theirs.cluster), claims, calls, ..Memory::default() };
             }
             memory.was_member |= theirs.is_leader()
                 && match entry {
@@ -122,15 +133,17 @@ fn without_cluster(
     } else if me.expected.is_some() {
         return idle(me, seen);
     }
+    let silent_caller = explain::silent_caller(seen, memory).filter(|_| !me.config.cluster.new);
     match pair {
         (FoundWithSeeds, Stranger(caller)) if memory.cluster.is_none() => {
             Standing::Waiting(explain::called(me, caller))
         }
         (FoundWithSeeds, _) if memory.cluster.is_none() => {
-            Standing::Founding(explain::missing_seeds(me, seen).filter(|_| now >= SEED_PATIENCE))
+            let missing = explain::missing_seeds(me, seen).filter(|_| now >= SEED_PATIENCE);
+            silent_caller.map_or(Standing::Founding(missing), wait)
         }
         (FoundWithSeeds | JoinSeeds | JoinAddress, _) => wait(explain::no_member(me, seen)),
-        (FoundWithPeers, _) => silent_claimant(seen, memory).map_or(Standing::Founding(None), wait),
+        (FoundWithPeers, _) => silent_claimant(seen, memory).or(silent_caller).map_or(Standing::Founding(None), wait),
         (Wait, _) => idle(me, seen),
     }
 }
@@ -151,7 +164,7 @@ fn ask_to_join<'a>(me: &Me<'_>, seen: &Survey, source: &'a Other, memory: &Memor
     }
     // An identity overrides every claim.
     if me.expected.is_none() {
-        if let Some(cause) = silent_claimant(seen, memory).or_else(|| explain::silent_caller(seen)) {
+        if let Some(cause) = silent_claimant(seen, memory).or_else(|| explain::silent_caller(seen, memory)) {
             return wait(cause);
         } else if !seen.has_listened {
             return (Standing::Joining, None);

@@ -191,6 +191,32 @@ async fn a_claim_outlasts_a_failed_survey_and_ends_with_a_removal_or_a_recovery(
     }
 }
 
+#[tokio::test]
+async fn a_caller_holds_a_node_back_until_it_has_responded() {
+    for (layout, configured) in [("peers", 0), ("1=a:1,2=b:1", 0), ("join", 9)] {
+        let config = config(layout);
+        let layout = Layout::of(&config);
+        let me = me(&config, &layout, 0);
+        let mut memory = Memory::default();
+        let mut goes_ahead = |calls: bool, responds: bool| {
+            let mut seen = survey(response("x:1", OURS, true, []));
+            seen.callers.retain(|_| calls);
+            seen.responses.retain(|_| responds);
+            seen.responses.push(response("b:1", configured, configured != 0, []));
+            if !must_survey(&me, &seen.callers, true, &mut memory, Duration::ZERO) {
+                seen = Survey::default();
+            }
+            let (standing, action) = decide(&me, &seen, &mut memory, Duration::ZERO);
+            standing.may_found() || action.is_some()
+        };
+        assert!(!goes_ahead(true, false), "{layout:?}");
+        assert!(!goes_ahead(false, false), "{layout:?}: silence proves nothing");
+        assert!(goes_ahead(false, true), "{layout:?}: the caller does not list this node");
+        assert!(!goes_ahead(true, false), "{layout:?}");
+        assert!(goes_ahead(false, false), "{layout:?}: the caller has responded before");
+    }
+}
+
 #[test]
 fn every_wait_for_a_response_names_the_address_and_its_error() {
     let failures = [("b:1".to_owned(), d_engine_api::ClientError::unavailable("unknown CA"))].into();
