@@ -20,7 +20,7 @@ pub(super) struct SalvageArguments {
     /// Uses a data directory although a consistency check has found that its state differs from the majority's
     #[arg(long)]
     allow_diverged: bool,
-    /// Falls back to the newest snapshot if the node's database is gone. Writes after that snapshot are lost
+    /// Falls back to the newest snapshot if the node's database is gone, empty or outdated. Later writes may be lost
     #[arg(long)]
     allow_lost_store: bool,
     #[command(flatten)]
@@ -59,10 +59,7 @@ pub(super) async fn open_stopped(
     let opened = match open_or_salvage(dir, engine, options, salvage).await {
         // An outage, a wrong password and the URL of another database all look like a loss.
         Err(error) if !salvage.allow_lost_store && server_error(engine, &error).is_some_and(may_be_lost) => {
-            let why = format!(
-                "{error}. If the store is permanently lost, pass --allow-lost-store to give up the writes after the newest snapshot"
-            );
-            return Err(Failure::new(why).next("d-engine config explain storage.options"));
+            return Err(needs_consent(error));
         }
         Err(error) if server_error(engine, &error).is_some_and(is_away) => {
             // A recovery needs a server for the new stores.
@@ -80,6 +77,16 @@ pub(super) async fn open_stopped(
         opened => opened,
     };
     let survivor = opened.map_err(|error| refusal(&error))?;
+    if let Some(Salvaged { is_store_behind: true, last, .. }) = survivor.salvaged()
+        && may_use_server(engine)
+        && !salvage.allow_lost_store
+    {
+        return Err(needs_consent(format_args!(
+            "the store is empty or older than {}, so only the entries up to {last} can be salvaged; check that \
+             storage.options names the right database",
+            dir.display()
+        )));
+    }
     survivor.salvaged().iter().flat_map(|salvaged| report(dir, salvaged)).for_each(print_error);
     Ok(survivor)
 }
@@ -116,12 +123,21 @@ async fn open_or_salvage(
 
 /// Returns the storage error of an engine that may keep its stores on a server.
 fn server_error(engine: Engine, error: &RebuildError) -> Option<&Error> {
-    match (engine, error) {
-        (Engine::Other(name), RebuildError::Startup(StartupError::Storage { source, .. })) if name != "redb" => {
-            Some(source)
-        }
+    match error {
+        RebuildError::Startup(StartupError::Storage { source, .. }) if may_use_server(engine) => Some(source),
         _ => None,
     }
+}
+
+fn may_use_server(engine: Engine) -> bool {
+    matches!(engine, Engine::Other(name) if name != "redb")
+}
+
+fn needs_consent(cause: impl std::fmt::Display) -> Failure {
+    let why = format!(
+        "{cause}. If the store is permanently lost, pass --allow-lost-store to give up the writes that only it had"
+    );
+    Failure::new(why).next("d-engine config explain storage.options")
 }
 
 fn report(dir: &Path, salvaged: &Salvaged) -> Vec<String> {

@@ -11,7 +11,9 @@ use d_engine::archive::{Archive, SaveOptions, save};
 use d_engine::mem::{MemKvStore, MemLogStore, MemStorageEngine};
 use d_engine::recovery::{NodeStores, RebuildError, Restore, SalvageOptions, Survivor, replay, restore, state_digest};
 use d_engine::state_machine::{KvStateMachine, SnapshotChecksum, SnapshotMetadata, StateMachine};
-use d_engine::storage::{Entry, EntryKind, Error, LogId, LogStore, Result, StorageEngine as _, async_trait};
+use d_engine::storage::{
+    Entry, EntryKind, Error, LogId, LogStore, MetaStore as _, Result, StorageEngine as _, async_trait,
+};
 use d_engine::{KvCommand, Node, NodeBuilder, NodeConfig, file_stores};
 
 use crate::support::ready;
@@ -151,6 +153,31 @@ async fn a_salvage_applies_nothing_to_the_original_database() {
     survivor.force_new_cluster().await.unwrap();
     assert_serves(server.builder(&dir), &["applied", "logged"]).await;
     assert_eq!(KvStateMachine::new(original).unwrap().get(b"logged").unwrap(), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_salvage_reports_a_store_that_is_empty_or_outdated() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("node");
+    let server = Server::with_stopped_node(IN_A_FILE, IN_A_FILE, &dir).await;
+    let is_behind = async || {
+        let survivor = Survivor::salvage(&dir, SalvageOptions::default(), server.open()).await.unwrap();
+        // Drops the stores of the working directory.
+        server.schemas.lock().unwrap().retain(|name, _| Path::new(name).parent().unwrap().ends_with("node"));
+        survivor.salvaged().unwrap().is_store_behind
+    };
+    assert!(!is_behind().await);
+
+    let engine = server.schemas_of(&dir).0;
+    let hard_state = engine.meta_store().load_hard_state().unwrap().unwrap();
+    let incarnation = hard_state.identity.unwrap().incarnation;
+    let line = format!("{incarnation:032x} {0} 0 {0} 100", hard_state.term);
+    fs::write(dir.join("PROGRESS"), format!("d-engine progress 1\n{line}\n{line}\n")).unwrap();
+    assert!(is_behind().await, "the node has stored more entries");
+
+    fs::remove_file(dir.join("PROGRESS")).unwrap();
+    server.schemas.lock().unwrap().clear();
+    assert!(is_behind().await, "the node has a snapshot");
 }
 
 /// Counts commands, and leaves `last_applied` to the node. The first attempt to persist it fails.

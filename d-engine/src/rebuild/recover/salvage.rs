@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 use super::{CHUNK_BYTES, Survivor, not_recoverable};
 use crate::apply::last_applied::apply_and_advance;
 use crate::backend::has_sled_log;
-use crate::damage::{Marker, Stage, is_damage, unless_panic};
+use crate::damage::{Marker, Stage, is_damage, progress, unless_panic};
 use crate::data_dir::engine_name::label_of;
 use crate::data_dir::machine_name;
 use crate::data_dir::seal::{SEAL, is_sealed};
@@ -62,6 +62,9 @@ pub struct Salvaged {
     pub lost: Option<RangeInclusive<u64>>,
     /// The log could not be opened at all, so every entry after [`last`](Salvaged::last) is lost, and their number is unknown.
     pub is_log_lost: bool,
+    /// The log's store is empty, or has less than the directory shows that it had. If it is on a server, `open` may have used the wrong
+    /// database or a lagging standby.
+    pub is_store_behind: bool,
     /// The state differed from the majority's, and was salvaged only because of [`SalvageOptions::allow_diverged`].
     pub is_diverged: bool,
     /// Nothing else was left, so the state starts from data that the node would have
@@ -182,6 +185,7 @@ impl Salvage {
             last: last.index,
             lost,
             is_log_lost,
+            is_store_behind: log.is_store_behind(&self.dir, base).map_err(failed)?,
             is_diverged,
             is_unverified,
         };
@@ -372,6 +376,22 @@ impl Log {
             Self::Files(remains) => remains.last_index(),
             Self::Store(stores, _) => stores.log.last_index(),
             Self::Unreadable => 0,
+        }
+    }
+
+    /// Whether the store ends before the state at `base`, or before the progress that `dir` records.
+    fn is_store_behind(&self, dir: &Path, base: LogId) -> Result<bool, Error> {
+        match self {
+            #[cfg(feature = "embedded")]
+            Self::Files(_) => Ok(false),
+            Self::Store(..) if self.last_index() < base.index => Ok(true),
+            Self::Store(stores, runtime) => match unless_panic(dir, || runtime.block_on(stores.log.summary())) {
+                Ok(summary) => Ok(progress::shortfall(dir, self.hard_state(), &summary, false)?.is_some()),
+                Err(error) if error.is_unavailable() => Err(error),
+                // A store that has met damage may refuse every read.
+                Err(_) => Ok(false),
+            },
+            Self::Unreadable => Ok(traces::has_no_files(dir, LOG)),
         }
     }
 
