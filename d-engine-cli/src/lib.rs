@@ -159,7 +159,10 @@ fn execute() -> ExitCode {
     let matches = match command_line().try_get_matches() {
         Ok(matches) => matches,
         Err(help) if !help.use_stderr() => return output::print_help(&help),
-        Err(error) => mistyped::with_suggestion(error, std::env::args_os(), &command_line()).exit(),
+        Err(error) => {
+            let error = mistyped::with_suggestion(error, std::env::args_os(), &command_line());
+            mistyped::without_secrets(error, std::env::args_os()).exit()
+        }
     };
     let (format, client) = reporting(&matches);
     let command = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command;

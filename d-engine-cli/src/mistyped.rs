@@ -1,9 +1,11 @@
-//! Suggests a command for a mistyped one when clap finds nothing similar.
+//! Adjusts clap's errors about a mistyped command line: suggests a command, and hides what may be a secret.
 
 use std::ffi::OsString;
 
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, Error};
+
+use crate::common::settings::setting;
 
 /// What other stores call a command.
 const ELSEWHERE: &[(&str, &str)] = &[
@@ -32,6 +34,29 @@ pub(crate) fn with_suggestion(mut error: Error, arguments: impl Iterator<Item = 
     let meant = elsewhere.or_else(|| nearest(wrong, command).filter(|_| !has_suggestion));
     if let Some(meant) = meant.map(str::to_owned) {
         error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![meant]));
+    }
+    error
+}
+
+/// Hides a malformed `--set`, and the stray words that an unquoted space has split from a value that may be secret.
+pub(crate) fn without_secrets(mut error: Error, arguments: impl Iterator<Item = OsString>) -> Error {
+    let arguments = Vec::from_iter(arguments.map(|argument| argument.to_string_lossy().into_owned()));
+    let mut suspects = Vec::new();
+    for group in arguments.chunk_by(|_, next| !next.starts_with("--")) {
+        let mut words = group[0].splitn(2, '=').chain(group[1..].iter().map(String::as_str));
+        if words.next() == Some("--set")
+            && let Some(text) = words.next()
+            && setting(text).ok().is_none_or(|(key, _)| key.contains("option") || key.contains("url"))
+        {
+            suspects.extend(words.chain([text]).filter(|word| !word.is_empty()));
+        }
+    }
+    for kind in [ContextKind::InvalidValue, ContextKind::InvalidArg, ContextKind::InvalidSubcommand] {
+        if matches!(error.get(kind), Some(ContextValue::String(word)) if suspects.contains(&word.as_str())) {
+            error.insert(kind, ContextValue::String("<hidden>".to_owned()));
+            let tip = "a setting may hold a secret, so it is not shown; write it as --set 'SECTION.KEY=VALUE'";
+            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+        }
     }
     error
 }

@@ -36,10 +36,11 @@ fn refusal(errors: ConfigErrors) -> Failure {
     Failure::usage(errors).next("d-engine config explain storage.options")
 }
 
-/// `SECTION.KEY=VALUE`.
+/// Parses `SECTION.KEY=VALUE`.
 pub(crate) fn setting(text: &str) -> Result<(String, String), String> {
-    let (key, value) =
-        text.split_once('=').ok_or("expected SECTION.KEY=VALUE, such as raft.heartbeat_interval_ms=50")?;
+    // Errors quote the key. If the first equals sign belongs to a URL or a password, the "key" includes part of that.
+    let pair = text.split_once('=').filter(|(key, _)| !key.trim().contains([':', '/', '@', ' ', '\t']));
+    let (key, value) = pair.ok_or("expected SECTION.KEY=VALUE, such as raft.heartbeat_interval_ms=50")?;
     Ok((key.to_owned(), value.to_owned()))
 }
 

@@ -50,6 +50,24 @@ fn settings_that_would_have_no_effect_are_named() {
 }
 
 #[test]
+fn a_malformed_setting_is_not_echoed() {
+    for command in [&["serve", "--check"][..], &["config"], &["recover", "--force-new-cluster", "dir"]] {
+        for setting in [
+            &["--set", "storage.options.url:db://app:hunter2@host"][..],
+            &["--set=db://app:hunter2@host?tls=on"],
+            &["--set", "storage.options.password hunter2=="],
+            &["--set", "storage.options.password", "hunter2"],
+            &["--set", "storage.options.password=", "hunter2"],
+            &["--set=storage.options.url=user=app", "password=hunter2"],
+        ] {
+            let ran = run(&[command, setting].concat());
+            assert!(ran.code == 2 && ran.err.contains("SECTION.KEY=VALUE") && !ran.err.contains("hunter2"), "{ran:?}");
+        }
+    }
+    assert!(run(&["config", "--set", "node.id=1", "stray"]).err.contains("'stray'"));
+}
+
+#[test]
 fn a_port_in_use_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let held = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
