@@ -168,7 +168,7 @@ pub enum StartupError {
     #[error(
         "cannot listen on {address}: {source}{}",
         if .source.kind() == std::io::ErrorKind::AddrInUse {
-            "; stop the process that is using the address, or set node.listen to a different address"
+            "; stop the process that is using the address, or change the setting that names it, such as node.listen"
         } else {
             ""
         }

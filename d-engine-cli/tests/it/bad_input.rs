@@ -74,6 +74,10 @@ fn a_port_in_use_is_named() {
     let address = held.local_addr().unwrap().to_string();
     let ran = run(&["serve", "--data", dir.path().to_str().unwrap(), "--listen", &address]);
     ran.failed(1, &format!("cannot listen on {address}"));
+
+    let http = format!("http.listen={address}");
+    let ran = run(&["serve", "--data", dir.path().to_str().unwrap(), "--listen", &free_address(), "--set", &http]);
+    ran.failed(1, &format!("cannot listen on {address}")).failed(1, "--set http.listen=");
 }
 
 #[test]
