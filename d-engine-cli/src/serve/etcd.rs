@@ -1,7 +1,8 @@
 //! The etcd port of `serve`.
 
-use d_engine::{Explained, Node, NodeConfig, Origin};
+use d_engine::{Explained, Node, NodeConfig, Origin, RepairNotice};
 use d_engine_etcd::{EtcdPort, EtcdServer, REQUEST_BYTES, ServeError};
+use tokio::sync::oneshot;
 
 use super::log::info;
 use crate::common::failure::Failure;
@@ -33,6 +34,28 @@ pub(super) async fn bind(config: &NodeConfig) -> Result<Option<EtcdPort>, Failur
     check(config)?;
     match config.etcd.listen {
         Some(_) => EtcdPort::bind(&config.etcd).await.map(Some).map_err(failure),
+        None => Ok(None),
+    }
+}
+
+/// Responds on `etcd.metrics_listen` until the start has ended, and then releases that address for [`bind_metrics`].
+pub(super) fn serve_notice(
+    port: &mut Option<EtcdPort>,
+    notice: &RepairNotice,
+    start_ended: oneshot::Receiver<()>,
+) -> impl Future<Output = ()> + use<> {
+    let until = Box::pin(async { start_ended.await.unwrap_or_default() });
+    let serving = port.as_mut().and_then(|port| port.serve_notice(notice, until));
+    async {
+        if let Some(serving) = serving {
+            serving.await;
+        }
+    }
+}
+
+pub(super) async fn bind_metrics(port: Option<EtcdPort>) -> Result<Option<EtcdPort>, Failure> {
+    match port {
+        Some(port) => port.bind_metrics().await.map(Some).map_err(failure),
         None => Ok(None),
     }
 }

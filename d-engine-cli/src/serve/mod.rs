@@ -28,7 +28,7 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use d_engine::config::Engine;
-use d_engine::{Error, NodeConfig, Origin, StartError, StartupError};
+use d_engine::{Error, NodeConfig, Origin, RepairNotice, StartError, StartupError};
 
 use crate::common::engine::{available, engine, is_volatile};
 use crate::common::failure::{Failure, OrFail as _};
@@ -179,19 +179,27 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     let (mut repaired, mut pause) = (None, Duration::ZERO);
     let working_dir = std::env::current_dir().ok();
     loop {
+        let notice = if repaired.is_some() { RepairNotice::for_restart() } else { RepairNotice::default() };
+        let mut etcd_port = etcd::bind(&config).await?;
+        let (starting, start_ended) = tokio::sync::oneshot::channel();
+        let monitoring = etcd::serve_notice(&mut etcd_port, &notice, start_ended);
         // A repair or a wait may take long. Clients try another node sooner if the port is closed meanwhile.
-        let mut etcd_port = Some(etcd::bind(&config).await?).filter(|_| !config.repair.automatic);
+        let mut etcd_port = Some(etcd_port).filter(|_| !config.repair.automatic);
+        let start = async {
+            supervisor::report_start();
+            let started = repair::start(&config, &notice, repaired.take(), || etcd_port = None).await;
+            drop(starting);
+            started
+        };
         let node = tokio::select! {
             biased;
             () = &mut interrupted => {
                 info(format_args!("{name} received a signal while it was starting and has stopped"));
                 return Ok(());
             }
-            started = async {
-                supervisor::report_start();
-                repair::start(&config, repaired.take(), || etcd_port = None).await
-            } => started.map_err(|error| start_failure(&error, &config))?,
+            started = async { tokio::join!(start, monitoring).0 } => started,
         };
+        let node = node.map_err(|error| start_failure(&error, &config))?;
         // With port 0 the system has chosen one, which a restart keeps.
         config.node.listen = node.listen_address().map(str::to_owned).or(config.node.listen);
         config.http.listen = node.http_address().map(str::to_owned).or(config.http.listen);
@@ -204,7 +212,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
             info(format_args!("this is node {id}, because {reason}"));
         }
         let etcd_port = match etcd_port {
-            Some(port) => port,
+            Some(port) => etcd::bind_metrics(port).await?,
             None => etcd::bind(&config).await?,
         };
         let etcd_server = etcd::serve(etcd_port, &node)?;

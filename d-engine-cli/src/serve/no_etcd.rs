@@ -1,6 +1,7 @@
 //! Replaces `etcd.rs` in a build without the feature `etcd`, and rejects the etcd port.
 
-use d_engine::{Explained, Node, NodeConfig};
+use d_engine::{Explained, Node, NodeConfig, RepairNotice};
+use tokio::sync::oneshot;
 
 use crate::common::failure::Failure;
 
@@ -18,6 +19,14 @@ pub(super) fn check(config: &NodeConfig) -> Result<(), Failure> {
 
 pub(super) async fn bind(config: &NodeConfig) -> Result<NoPort, Failure> {
     check(config).map(|()| NoPort)
+}
+
+pub(super) fn serve_notice(_: &mut NoPort, _: &RepairNotice, _: oneshot::Receiver<()>) -> std::future::Ready<()> {
+    std::future::ready(())
+}
+
+pub(super) async fn bind_metrics(port: NoPort) -> Result<NoPort, Failure> {
+    Ok(port)
 }
 
 pub(super) fn serve(port: NoPort, _: &Node) -> Result<NoPort, Failure> {

@@ -24,11 +24,11 @@ const POLL: Duration = Duration::from_millis(100);
 /// `repaired` is the directory whose repair is due. If its volume has been unmounted, a start could found a cluster in its place.
 pub(super) async fn start(
     config: &NodeConfig,
+    notice: &RepairNotice,
     mut repaired: Option<OpenDirectory>,
     mut on_wait: impl FnMut(),
 ) -> Result<Node, StartupError> {
     let attempts = async {
-        let notice = if repaired.is_some() { RepairNotice::for_restart() } else { RepairNotice::default() };
         let mut logged = String::new();
         loop {
             let dir = repaired.get_or_insert_with(|| OpenDirectory::at(&config.node.data_dir));

@@ -41,7 +41,11 @@ fn is_reopened(options: &[&str]) {
         let setting = format!("http.listen={probes}");
         let mut command = d_engine(&[]);
         command.env("LD_PRELOAD", &library).env("FAULT", &fault);
-        let options = [options, &["--set", &setting]].concat();
+        let mut options = [options, &["--set", &setting]].concat();
+        let metrics = cfg!(feature = "etcd").then(free_address);
+        options.extend(
+            metrics.iter().flat_map(|at| ["--etcd-listen", "127.0.0.1:0", "--etcd-metrics-listen", at.as_str()]),
+        );
         let server = Server::start_as(command, &dir.path().join("data"), &free_address(), &options);
         let put = |key: &str, value: &[u8]| {
             run_with_input(&["put", key, "--timeout", "1", "--endpoints", &server.address], value).code == 0
@@ -55,18 +59,28 @@ fn is_reopened(options: &[&str]) {
             server.has_printed("restarts")
         });
         server.wait_for_line("will start once");
-        eventually("http.listen responds", || probe(&probes).is_ok_and(|response| response.contains("200 OK")));
+        wait_for_page(&probes, "/healthz", "200 OK");
+        if let Some(metrics) = &metrics {
+            wait_for_page(metrics, "/health", "see the node's log");
+            wait_for_page(metrics, "/livez", "200 OK");
+            wait_for_page(metrics, "/metrics", "etcd_server_has_leader 0");
+        }
 
         std::fs::remove_file(&fault).unwrap();
         eventually("writes resume", || put("after", b"v"));
         assert_eq!(server.run(&["get", "before"]).ok(), "kept");
+        metrics.iter().for_each(|metrics| wait_for_page(metrics, "/health", "200 OK"));
     }
 }
 
-fn probe(address: &str) -> std::io::Result<String> {
+fn wait_for_page(address: &str, path: &str, text: &str) {
+    eventually(&format!("{path} contains {text}"), || probe(address, path).is_ok_and(|page| page.contains(text)));
+}
+
+fn probe(address: &str, path: &str) -> std::io::Result<String> {
     let mut client = TcpStream::connect(address)?;
     client.set_read_timeout(Some(PATIENCE))?;
-    client.write_all(b"GET /healthz HTTP/1.0\r\n\r\n")?;
+    client.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
     let mut response = String::new();
     client.read_to_string(&mut response).map(|_| response)
 }

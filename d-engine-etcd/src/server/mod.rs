@@ -14,10 +14,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use d_engine::config::EtcdSection;
-use d_engine::{ClientError, Node};
+use d_engine::{ClientError, Node, RepairNotice};
 use d_engine_net::port::ListenSocket;
 use d_engine_net::{NodeTls, TlsError, port};
-use futures_util::future::OptionFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use tokio::task::JoinSet;
 
 use crate::backend::{Backend, KeepAlives};
@@ -59,13 +59,29 @@ impl EtcdPort {
         let tls = settings.load_tls()?;
         let (listener, address) =
             bind(listen).await.map_err(|source| ServeError::Listen { address: listen.clone(), source })?;
-        let metrics = match &settings.metrics_listen {
-            Some(listen) => Some(
-                bind(listen).await.map_err(|source| ServeError::MetricsListen { address: listen.clone(), source })?,
-            ),
-            None => None,
-        };
-        Ok(Self { settings: settings.clone(), listener, address, tls, metrics })
+        Self { settings: settings.clone(), listener, address, tls, metrics: None }.bind_metrics().await
+    }
+
+    /// Hands the port for metrics to the returned future, which serves `notice` on it until `started` completes. Call
+    /// [`bind_metrics`](Self::bind_metrics) afterwards.
+    #[doc(hidden)]
+    pub fn serve_notice(
+        &mut self,
+        notice: &RepairNotice,
+        started: BoxFuture<'static, ()>,
+    ) -> Option<BoxFuture<'static, ()>> {
+        let (socket, _) = self.metrics.take()?;
+        Some(port::serve_on(socket, None, notice.stand_in(), Box::new(Pages::Starting(notice.clone())), started))
+    }
+
+    /// Binds `etcd.metrics_listen`, if it is set.
+    #[doc(hidden)]
+    pub async fn bind_metrics(mut self) -> Result<Self, ServeError> {
+        if let Some(listen) = &self.settings.metrics_listen {
+            let failed = |source| ServeError::MetricsListen { address: listen.clone(), source };
+            self.metrics = Some(bind(listen).await.map_err(failed)?);
+        }
+        Ok(self)
     }
 
     /// Serves `node` on the present tokio runtime. Once the cluster has a leader, history is turned on if it is off.
@@ -82,8 +98,9 @@ impl EtcdPort {
         let urls = self.settings.advertise.clone().unwrap_or_else(|| self.url(node));
         let (keep_alives, renewer) = KeepAlives::new();
         let backend = Arc::new(Backend::new(node, keep_alives));
-        let pages = Pages { backend: Arc::clone(&backend), counts: Counts::new() };
-        let routes = Routes { pages: pages.clone(), client_cert_auth: self.settings.client_cert_auth };
+        let client_cert_auth = self.settings.client_cert_auth;
+        let routes = Routes { backend: Arc::clone(&backend), counts: Counts::new(), client_cert_auth };
+        let pages = routes.pages();
         let (metrics, metrics_address) = self.metrics.unzip();
         let monitoring = OptionFuture::from(metrics.map(|socket| {
             let backend = Arc::clone(&backend);

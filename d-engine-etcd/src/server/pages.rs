@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine::ReadMode;
+use d_engine::{ReadMode, RepairNotice};
 use d_engine_net::ListenerStatus;
 use d_engine_net::port::{PortClient, Protocol};
 use futures_util::FutureExt as _;
@@ -25,12 +25,17 @@ const LINEARIZABLE: &str = "linearizable_read";
 const SERIALIZABLE: &str = "serializable_read";
 const METRICS_ONLY: &str =
     "this port (etcd.metrics_listen) serves only /metrics, /health, /livez, /readyz and /version; use etcd.listen";
+const STARTING_METRICS: &str = "# TYPE etcd_server_has_leader gauge\netcd_server_has_leader 0\n";
 
 /// Serves the pages without checking who asks.
 #[derive(Clone)]
-pub(super) struct Pages {
-    pub(super) backend: Arc<Backend>,
-    pub(super) counts: Counts,
+pub(super) enum Pages {
+    Running {
+        backend: Arc<Backend>,
+        counts: Counts,
+    },
+    /// The node has not started yet, so every check of a read fails with the reason.
+    Starting(RepairNotice),
 }
 
 impl Pages {
@@ -44,7 +49,10 @@ impl Pages {
                 format!(r#"{{"etcdserver":"{VERSION}","etcdcluster":"{CLUSTER_VERSION}"}}"#),
             ),
             "/metrics" => {
-                let text = metrics::text(&self.backend, &self.counts).await;
+                let text = match self {
+                    Self::Running { backend, counts } => metrics::text(backend, counts).await,
+                    Self::Starting(_) => Ok(STARTING_METRICS.to_owned()),
+                };
                 let text = text.map_err(|status| errors::own(status.code(), self.read_failure()))?;
                 whole(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text)
             }
@@ -58,6 +66,8 @@ impl Pages {
             },
             "/readyz" if !has("exclude=linearizable_read") => self.probe(LINEARIZABLE, has("verbose")).await,
             "/readyz/linearizable_read" => self.probe(LINEARIZABLE, has("verbose")).await,
+            // A restart would only interrupt the wait or the repair.
+            "/livez" if matches!(self, Self::Starting(_)) => whole(StatusCode::OK, TEXT, "ok\n"),
             "/livez" | "/livez/serializable_read" | "/readyz" | "/readyz/serializable_read" => {
                 self.probe(SERIALIZABLE, has("verbose")).await
             }
@@ -76,7 +86,7 @@ impl Pages {
 
     /// Checks that the node can read its own copy. Unless `is_local`, it must also be ready and reach a quorum.
     async fn health(&self, is_local: bool) -> Result<(), String> {
-        let backend = &self.backend;
+        let Self::Running { backend, .. } = self else { return Err(self.read_failure()) };
         if !is_local {
             backend.node.readiness()?;
         }
@@ -95,7 +105,11 @@ impl Pages {
 
     /// Explains a failed read without its error, in which a store may quote keys.
     fn read_failure(&self) -> String {
-        self.backend.node.readiness().err().unwrap_or_else(|| "the node cannot read its data".to_owned())
+        let readiness = match self {
+            Self::Running { backend, .. } => backend.node.readiness(),
+            Self::Starting(notice) => notice.stand_in().readiness(),
+        };
+        readiness.err().unwrap_or_else(|| "the node cannot read its data".to_owned())
     }
 }
 

@@ -13,17 +13,23 @@ use tonic::codegen::http::{HeaderMap, Method, Request, Response, StatusCode};
 use super::gateway::{self, whole};
 use super::grpc;
 use super::methods::{Handler, METHODS};
+use super::metrics::Counts;
 use super::pages::{Pages, TEXT};
-use crate::backend::{Call, Result, errors};
+use crate::backend::{Backend, Call, Result, errors};
 
 #[derive(Clone)]
 pub(super) struct Routes {
-    pub(super) pages: Pages,
+    pub(super) backend: Arc<Backend>,
+    pub(super) counts: Counts,
     /// Whether the common name of a client's certificate is its user.
     pub(super) client_cert_auth: bool,
 }
 
 impl Routes {
+    pub(super) fn pages(&self) -> Pages {
+        Pages::Running { backend: Arc::clone(&self.backend), counts: self.counts.clone() }
+    }
+
     async fn answer_http(&self, client: Arc<PortClient>, request: Request<Body>) -> Result<Response<Body>> {
         let (head, body) = request.into_parts();
         let path = head.uri.path();
@@ -33,12 +39,12 @@ impl Routes {
             }
             let (method, timeout) = (&METHODS[place], grpc_timeout(&head.headers)?);
             let call = self.call(client, &head.headers, method.name);
-            return gateway::answer(method, call, body, timeout, self.pages.counts.start(place, timeout)).await;
+            return gateway::answer(method, call, body, timeout, self.counts.start(place, timeout)).await;
         }
         if path == "/metrics" {
             self.call(client, &head.headers, "http").check_locally(&[]).await?;
         }
-        self.pages.get(&head.uri).await?.ok_or_else(|| match path.starts_with("/v2/") {
+        self.pages().get(&head.uri).await?.ok_or_else(|| match path.starts_with("/v2/") {
             true => errors::own(Code::NotFound, "the etcd v2 API is not supported; use /v3/"),
             false => errors::own(Code::NotFound, format!("{path} was not found on the etcd port")),
         })
@@ -53,18 +59,18 @@ impl Routes {
         };
         let needs_leader = first(["hasleader", "grpc-metadata-hasleader"]) == Some("true");
         Call {
-            backend: Arc::clone(&self.pages.backend),
+            backend: Arc::clone(&self.backend),
             caller: Arc::new(client.caller(proof).calling(method)),
             client,
             needs_leader,
-            first_leadership: self.pages.backend.leadership(),
+            first_leadership: self.backend.leadership(),
         }
     }
 }
 
 impl Protocol for Routes {
     fn traffic(&self) -> PortTraffic {
-        self.pages.counts.traffic.clone()
+        self.counts.traffic.clone()
     }
 
     fn is_lasting(&self, path: &str) -> bool {
@@ -86,7 +92,7 @@ impl Protocol for Routes {
         };
         let call = self.call(client, request.headers(), METHODS[place].name);
         // The listener enforces the timeout.
-        let counted = self.pages.counts.start(place, grpc_timeout(request.headers()).unwrap_or_default());
+        let counted = self.counts.start(place, grpc_timeout(request.headers()).unwrap_or_default());
         grpc::answer(METHODS[place].handler, call, request, counted).boxed()
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, OnceLock};
 
-use d_engine_api::{FailureKind, NodeStatus};
+use d_engine_api::{FailureKind, NodeService, NodeStatus};
 use d_engine_core::Error;
 use d_engine_net::serve;
 use tokio::sync::{oneshot, watch};
@@ -69,6 +69,12 @@ impl RepairNotice {
         *lock(self.0.failure.get_or_init(|| Arc::new(Mutex::new(failure())))) = failure();
         self.resume(config).await;
         Some(why)
+    }
+
+    /// Returns a service that reports the current reason, for another port of the node.
+    pub fn stand_in(&self) -> Arc<dyn NodeService> {
+        let starting = || Arc::new(Mutex::new((FailureKind::Other, "this node is starting".to_owned())));
+        Arc::new(Starting { node: 0, failure: self.0.failure.get().map_or_else(starting, Arc::clone) })
     }
 
     /// Serves the latest reason again, if there is one.
