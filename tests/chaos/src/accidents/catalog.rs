@@ -207,6 +207,14 @@ pub(super) const ACCIDENTS: &[Accident] = &[
         ..PLAIN
     },
     Accident {
+        name: "stopped-store",
+        begin: All(scripts::stop_stores),
+        end: Each(|machine| machine.switches.set(Switch::DataErrors, 0)),
+        // Another accident may restart the process, whose first start does not wait for the store.
+        may_exit: true,
+        ..PLAIN
+    },
+    Accident {
         name: "read-only",
         begin: Each(|machine| machine.switches.set(Switch::ReadOnly, 1)),
         end: Each(|machine| machine.switches.set(Switch::ReadOnly, 0)),

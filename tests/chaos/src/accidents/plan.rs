@@ -20,6 +20,7 @@ const SAMPLE: &[&str] = &[
     "download@leader",
     "late-network@all",
     "over-quota@all",
+    "stopped-store@leader",
     "less-memory@follower",
     "flipped-state@leader+emptied@follower",
     "cloned@leader+killed@leader",

@@ -9,6 +9,7 @@ use super::clients;
 use super::findings::Rule;
 use super::ledger::{ACCOUNT, value_of};
 use super::setup::{self, LOGGED, SECOND_CHUNK_AFTER, SNAPSHOT_BYTES};
+use super::shim::Switch;
 use super::site::{BULK_LEN, NODES, Site};
 use crate::damage::files::{self, Role};
 use crate::network::Id;
@@ -276,6 +277,25 @@ pub(super) fn damage_state(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
         let is_damaged =
             files::flip(&data, Role::State, value.as_bytes())? | files::flip(&data, Role::Snapshot, value.as_bytes())?;
         site.omit_unless(is_damaged, "damage to the state");
+    }
+    Ok(())
+}
+
+/// Fails the writes of the key-value stores, until each node has tried to reopen its store.
+pub(super) fn stop_stores(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
+    for &node in nodes {
+        site.machine(node).switches.set(Switch::DataErrors, 1)?;
+        // The file engine applies entries in memory, so it need not stop.
+        if !site.machine(node).flags.iter().any(|flag| flag.starts_with("--engine=") && flag != "--engine=file") {
+            site.make_snapshot(node);
+            continue;
+        }
+        site.attempt("the reopening of a store", |site| {
+            // A snapshot makes the store write what it has buffered.
+            site.make_snapshot(node);
+            let log = std::fs::read(site.machine(node).log()).unwrap_or_default();
+            String::from_utf8_lossy(&log).contains("to reopen its store")
+        })?;
     }
     Ok(())
 }

@@ -18,7 +18,7 @@
 #include <unistd.h>
 
 // The words of the file that ACCIDENTS_SWITCHES names, in the order of `Switch` in `shim.rs`.
-enum { LOADED, READ_ERRORS, READ_ONLY, OVER_QUOTA, STALLED, STALLED_DATA, CLOCK_OFFSET_S, FIRST_ADDRESS, SWITCHES };
+enum { LOADED, READ_ERRORS, READ_ONLY, OVER_QUOTA, STALLED, STALLED_DATA, DATA_ERRORS, CLOCK_OFFSET_S, FIRST_ADDRESS, SWITCHES };
 
 static int64_t all_off[SWITCHES];
 static volatile int64_t *switches = all_off;
@@ -59,11 +59,14 @@ static int path_is_on_disk(const char *path) {
     return sscanf(path, "/proc/self/fd/%d", &directory) == 1 ? file_is_on_disk(directory) : is_below_disk(path);
 }
 
-static void wait_if_data(int file) {
-    if (!switches[STALLED_DATA]) return;
+static int file_is_data(int file) {
     char link[32], path[4096] = "";
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
-    if (readlink(link, path, sizeof path - 1) <= 0 || !is_below_disk(path) || !strstr(path, "/kv/")) return;
+    return readlink(link, path, sizeof path - 1) > 0 && is_below_disk(path) && strstr(path, "/kv/");
+}
+
+static void wait_if_data(int file) {
+    if (!switches[STALLED_DATA] || !file_is_data(file)) return;
     while (switches[STALLED_DATA]) usleep(50000);
 }
 
@@ -77,6 +80,10 @@ static int read_fails(int file) {
 // Waits for the end of a stall first. The target is `path`, or else `file`.
 static int write_fails(int file, const char *path) {
     wait_if_data(file);
+    if (switches[DATA_ERRORS] && file_is_data(file)) {
+        errno = ENOMEM;
+        return 1;
+    }
     if (!switches[STALLED] && !switches[READ_ONLY] && !switches[OVER_QUOTA]) return 0;
     if (!(path ? path_is_on_disk(path) : file_is_on_disk(file))) return 0;
     while (switches[STALLED]) usleep(50000);

@@ -31,6 +31,8 @@ pub(super) enum Switch {
     Stalled,
     /// Reads, writes and fsyncs of the key-value data block, while the log keeps working.
     StalledData,
+    /// Writes and fsyncs of the key-value data fail with `ENOMEM`, while the log keeps working.
+    DataErrors,
     /// Seconds that are added to the wall clock.
     ClockOffset,
     /// The machine that [`MEMBERS`] lists first.
