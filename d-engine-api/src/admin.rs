@@ -64,19 +64,27 @@ pub enum Operation {
     Check,
 }
 
-/// The result of a successful [`Operation`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+/// The result of a successful [`Operation`]. Results with the same `index` are equal, whichever operation they come from.
+#[derive(Debug, Clone, Copy, Eq, Default)]
 #[non_exhaustive]
 pub struct Operated {
     /// Log index of the configuration entry now in effect, or of the snapshot's last entry. 0 for a leadership
     /// transfer. The check that [`Operation::Check`] requests has a higher index than this.
     pub index: u64,
+    /// After [`Operation::Replace`]: the new member votes, or will be promoted. Releases up to 0.3.3 never set it.
+    pub will_vote: bool,
 }
 
 impl Operated {
     /// Creates a result with the given log index.
     pub fn new(index: u64) -> Self {
-        Self { index }
+        Self { index, will_vote: false }
+    }
+}
+
+impl PartialEq for Operated {
+    fn eq(&self, other: &Self) -> bool {
+        self.index == other.index
     }
 }
 

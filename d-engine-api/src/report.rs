@@ -51,6 +51,8 @@ pub struct NodeReport {
     pub backup: Option<BackupReport>,
     /// The kind of the failure in [`status`](Self::status), if there is one.
     pub failure_kind: Option<FailureKind>,
+    /// The node's only failure is a nearly full disk, so it still votes and applies entries. Releases up to 0.3.3 never set it.
+    pub is_only_nearly_full: bool,
     /// The running copies of members that the node has refused.
     pub duplicates: Vec<DuplicateReport>,
     /// Set while the node is too far behind to complete a quorum. The text follows the node's name: "is catching up: …".

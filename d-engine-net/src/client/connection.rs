@@ -242,7 +242,9 @@ impl Connection {
     /// was changed.
     pub async fn operate(&self, operation: Operation, forwarded: bool, deadline: Instant) -> Result<Operated> {
         match self.call(Op::Operation(operation_to_wire(operation, forwarded)), deadline).await? {
-            Outcome::Operated(v1::Operated { index }) => Ok(Operated::new(index)),
+            Outcome::Operated(v1::Operated { index, will_vote }) => {
+                Ok(crate::wire::filled!(Operated { index, will_vote }))
+            }
             _ => Err(no_answer(true, "the node sent an unrecognized response")),
         }
     }

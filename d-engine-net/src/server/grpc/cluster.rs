@@ -30,8 +30,8 @@ pub(crate) async fn status(caller: &Caller, request: v1::StatusRequest) -> Resul
 /// Carries out an operator's request.
 pub(crate) async fn operate(caller: &Caller, request: v1::Operation) -> Result<v1::Operated> {
     let (operation, forwarded) = operation_from_wire(request)?;
-    let Operated { index, .. } = caller.operate(operation, Forward::unless(forwarded)).await?;
-    Ok(v1::Operated { index })
+    let Operated { index, will_vote, .. } = caller.operate(operation, Forward::unless(forwarded)).await?;
+    Ok(v1::Operated { index, will_vote })
 }
 
 /// Answers what the node finds out about its machine and its way to the others.

@@ -3369,6 +3369,9 @@ pub struct Operated {
     /// Index of the configuration that is now in force, or of the snapshot's last entry; 0 for a transfer.
     #[prost(uint64, tag = "1")]
     pub index: u64,
+    /// After a replacement: the new member votes, or will be promoted. Releases up to 0.3.3 never set it.
+    #[prost(bool, tag = "2")]
+    pub will_vote: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {
@@ -3517,6 +3520,9 @@ pub struct NodeStatus {
     /// The node's values of the settings that should be the same on all members; empty for releases that do not report them.
     #[prost(message, repeated, tag = "55")]
     pub shared_settings: ::prost::alloc::vec::Vec<Setting>,
+    /// The node's only failure is a nearly full disk, so it still votes and applies entries. Releases up to 0.3.3 never set it.
+    #[prost(bool, tag = "71")]
+    pub is_only_nearly_full: bool,
 }
 /// Two processes that run as the same member, from copies of one data directory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
