@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use d_engine_api::{ClusterObserver, ClusterView, NodeReport};
+use d_engine_api::{ClusterObserver, ClusterView, FailureKind, NodeReport};
 use tokio::time::Instant;
 
 use super::status::micros;
@@ -50,6 +50,7 @@ impl NodeCore {
             report.status.failure.get_or_insert_with(|| format!("node {} is shutting down", self.id()));
         }
         report.failure_kind = report.status.failure.is_some().then_some(kind);
+        report.is_only_nearly_full = kind == FailureKind::DiskFull && self.is_only_nearly_full();
         report
     }
 

@@ -92,6 +92,15 @@ impl NodeCore {
         }
     }
 
+    /// Whether a nearly full disk is this node's only failure.
+    pub(super) fn is_only_nearly_full(&self) -> bool {
+        self.space_shortage().is_some()
+            && matches!(self.view.status(), Status { failure: None, full: None, doubt: None, .. })
+            && self.standing.trouble(&self.view).is_none()
+            && self.view.stall().is_none()
+            && self.events.takes_calls()
+    }
+
     /// Tells a client that this node has stopped. With access control, `why` is summarized, because it may quote another user's data.
     pub(crate) fn stopped_because(&self, why: String) -> String {
         let role = role(self.view.status().role).to_owned();

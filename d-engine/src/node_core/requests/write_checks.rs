@@ -61,8 +61,8 @@ impl NodeCore {
         )))
     }
 
-    /// The failure of a node that is short of space, but still votes and applies entries. Other members compare this text.
-    pub(crate) const NEARLY_FULL: &str =
+    /// The failure of a node that is short of space, but still votes and applies entries.
+    const NEARLY_FULL: &str =
         "no space left for more data, because the disk is nearly full; free space, enlarge the volume or delete keys";
 
     /// Describes this node's own shortage of space, if it has one.

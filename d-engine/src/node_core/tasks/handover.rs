@@ -124,7 +124,7 @@ fn choose(
     // Unlike a leader that hangs, a voter that is only nearly full serves reads, and the deletes that make room.
     let is_fallback = |report: &NodeReport| {
         obstacle == Obstacle::Lag
-            && report.status.failure.as_deref() == Some(NodeCore::NEARLY_FULL)
+            && report.is_only_nearly_full
             && report.catching_up.is_none()
             && report.app.as_ref().is_none_or(|app| !app.cannot_execute)
     };
@@ -218,9 +218,10 @@ mod tests {
         assert_eq!(chosen(true, |it| it.app.insert(AppReport::default()).cannot_execute = true), [Some(3); 3]);
         assert_eq!(chosen(true, |it| it.failure_kind = Some(FailureKind::DiskFull)), [None, Some(3), Some(3)]);
 
-        let failure = Some(NodeCore::NEARLY_FULL.to_owned());
-        let mut nearly_full = NodeReport::new(NodeStatus { node: 2, failure, ..NodeStatus::default() });
+        let mut nearly_full = NodeReport::new(NodeStatus { node: 2, ..NodeStatus::default() });
         nearly_full.failure_kind = Some(FailureKind::DiskFull);
+        assert_eq!(choose(Obstacle::Lag, &status, &[&nearly_full], |_| true), None, "its writes may be blocked");
+        nearly_full.is_only_nearly_full = true;
         assert_eq!(choose(Obstacle::Storage, &status, &[&nearly_full], |_| true), None);
         assert_eq!(choose(Obstacle::Lag, &status, &[&nearly_full], |_| true), Some(2));
     }
