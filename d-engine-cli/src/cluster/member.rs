@@ -112,16 +112,7 @@ pub(crate) async fn member(command: Member) -> Result<(), Failure> {
                 let added = add(&client, new, Operation::AddLearner { node: new, address, promote }, promote).await;
                 return added.map_err(|failure| Failure { exit: Exit::Unknown, ..failure });
             }
-            add(&client, new, Operation::Replace { old, node: new, address, promote }, promote).await?;
-            if !promote {
-                // After an interrupted replacement or an automatic rejoin, a former voter is listed as a learner too.
-                let command = client.with_endpoints(format!("d-engine member promote {new}"));
-                print_error(format_args!(
-                    "the member was listed as a learner, so this command has not waited for a promotion. If node {new} should \
-                     vote, run `{command}` before you replace another voter"
-                ));
-            }
-            Ok(())
+            add(&client, new, Operation::Replace { old, node: new, address, promote }, promote).await
         }
     }
 }
@@ -140,8 +131,16 @@ async fn add(client: &ClientArguments, node: u64, operation: Operation, votes: b
             answered => break answered.or_check(CHECK)?,
         }
     };
-    if !votes {
+    // After an interrupted replacement or an automatic rejoin, only the leader knows that a learner is meant to vote.
+    if !votes && !added.will_vote {
         print_kind(client, &connection, node, added.index).await;
+        if matches!(operation, Operation::Replace { .. }) {
+            let command = client.with_endpoints(format!("d-engine member promote {node}"));
+            print_error(format_args!(
+                "the leader reports no pending promotion. If node {node} should vote, run `{command}` before you replace \
+                 another voter"
+            ));
+        }
         return Ok(());
     }
     print_error(format_args!("node {node} is a learner and is catching up"));

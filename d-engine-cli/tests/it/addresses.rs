@@ -1,5 +1,7 @@
 //! Nodes that restart at other addresses are found, and contradicting addresses cause a warning.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
 use crate::common::{Cluster, Server, d_engine, eventually, free_address, json, run};
 
 /// Where the membership has the members, as the asked node knows it.
@@ -131,4 +133,27 @@ fn a_wiped_node_names_the_command_that_brings_it_back_and_no_member_in_service_i
     run(&command.split(' ').collect::<Vec<_>>()).ok();
     eventually("it serves", || wiped.run(&["get", "k", "--local"]).code == 3);
     assert_eq!(members_at(&wiped)[2], third);
+}
+
+#[test]
+fn a_repeated_replacement_waits_for_a_pending_promotion() {
+    let dir = tempfile::tempdir().unwrap();
+    let slow_snapshots = ["--set=snapshot.transfer_bytes_per_s=262144", "--set=snapshot.max_entries_behind=0"];
+    let leader = Server::start(&dir.path().join("n1"), 1, "127.0.0.1:0", &slow_snapshots);
+    leader.wait_for_line("leads");
+    // Incompressible values, so that the snapshot has a second chunk.
+    let mut noise = (0_u32..).flat_map(|seed| BuildHasherDefault::<DefaultHasher>::new().hash_one(seed).to_le_bytes());
+    for key in ["a", "b", "c"] {
+        leader.run_with_input(&["put", key], &Vec::from_iter(noise.by_ref().take(400_000))).ok();
+    }
+    leader.run(&["snapshot", "make"]).ok();
+
+    let join = ["--join", &leader.address, "--set=cluster.learner=true"];
+    let _voter = Server::start(&dir.path().join("n2"), 2, "127.0.0.1:0", &join[..2]);
+    eventually("node 2 is added", || members_at(&leader).len() == 2);
+    assert!(leader.run(&["member", "replace", "2", "2"]).ok().contains("node 2 is now a voter"));
+
+    let _learner = Server::start(&dir.path().join("n3"), 3, "127.0.0.1:0", &join);
+    eventually("node 3 is added", || members_at(&leader).len() == 3);
+    assert!(leader.run(&["member", "replace", "3", "3"]).ok().contains("node 3 is a learner"));
 }

@@ -48,7 +48,8 @@ impl NodeCore {
                 _ => self.operate_here(&mut operation, deadline).await,
             };
             match attempt {
-                Ok(Attempt::Done(done)) => {
+                Ok(Attempt::Done(mut done)) => {
+                    done.will_vote |= matches!(operation, Operation::Replace { promote: true, .. });
                     promotion::promote_later(self, &operation, term, done);
                     return Ok(done);
                 }

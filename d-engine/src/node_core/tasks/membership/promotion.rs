@@ -54,13 +54,14 @@ pub(crate) async fn replaces_voter(core: &NodeCore, old: NodeId, node: NodeId) -
 }
 
 /// On the leader, records whether the node that `operation` is about to add is meant to vote. A learner that was meant to vote
-/// passes that on to its replacement, in which case this sets `promote` in `operation`.
+/// passes that on to its replacement, in which case this sets `promote` in `operation`, also on a retry.
 pub(crate) async fn prepare_promotion(
     core: &NodeCore,
     operation: &mut Operation,
     incarnation: u128,
     deadline: Instant,
 ) -> Result<Attempt<()>> {
+    let is_replacement = matches!(operation, Operation::Replace { .. });
     let (old, node, promote) = match operation {
         Operation::AddLearner { node, promote, .. } => (*node, *node, promote),
         Operation::Replace { old, node, promote, .. } => (*old, *node, promote),
@@ -70,8 +71,15 @@ pub(crate) async fn prepare_promotion(
     let promotions = &core.view.promotions;
     let membership = core.view.status().membership;
     match (membership.member(node), membership.member(old)) {
-        // A record would take effect even if the change were refused.
-        (Some(member), _) if member.incarnation == incarnation => return Ok(Attempt::Done(())),
+        (Some(member), _) if member.incarnation == incarnation => {
+            if is_replacement && !*promote {
+                core.confirm_read(false).await?;
+                // In this order, because the record is dropped after the promotion.
+                *promote = promotions.recorded_at(learner).is_some() || core.view.status().membership.is_voter(node);
+            }
+            // A record would take effect even if the change were refused.
+            return Ok(Attempt::Done(()));
+        }
         (_, Some(member)) if !*promote && member.kind == d_engine_core::MemberKind::Learner => {
             // A new leader may not have applied the record yet.
             core.confirm_read(false).await?;
