@@ -6,7 +6,7 @@ use d_engine_core::{Entry, KvRequest, LogId};
 use super::mark::Mark;
 use super::pace::Pace;
 use super::snapshots::Built;
-use crate::event_loop::{Applied, ReplySender};
+use crate::event_loop::{Applied, Freshness, ReplySender};
 use crate::util::queue::Queue;
 
 /// The entries to apply and the callers that wait for them. The queue is bounded because the consensus core limits the entries,
@@ -31,8 +31,8 @@ pub(crate) enum ApplyJob {
     Install { last_included: LogId },
     /// Deletes the received snapshot that ends at this entry.
     Discard { last_included: LogId },
-    /// Takes a snapshot now. The reply is its last included entry.
-    Snapshot { reply: ReplySender<LogId> },
+    /// Requests a snapshot. The reply is its last included entry.
+    Snapshot { freshness: Freshness, reply: ReplySender<LogId> },
     /// A snapshot build has finished or failed.
     Built(Built),
     /// The node has failed, so nothing more will be applied.
@@ -68,7 +68,7 @@ impl ApplyJob {
         match self {
             Self::Expect { reply, .. } => reply.is_closed(),
             Self::ReadAt { reply, .. } => reply.is_closed(),
-            Self::Snapshot { reply } => reply.is_closed(),
+            Self::Snapshot { reply, .. } => reply.is_closed(),
             Self::Apply { .. }
             | Self::Relayed { .. }
             | Self::Install { .. }

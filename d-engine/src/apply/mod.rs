@@ -155,8 +155,9 @@ impl Applier {
             }
         }
         self.jobs = jobs;
-        if self.failed.is_none() {
-            self.snapshots.maybe_begin(&*self.log, events);
+        match &self.failed {
+            None => self.snapshots.maybe_begin(&*self.log, events),
+            Some(why) => self.snapshots.refuse_waiting(why),
         }
         self.tick(events);
     }
@@ -238,14 +239,9 @@ impl Applier {
                 let has_state = self.applied.load(Ordering::Relaxed) >= last_included.index;
                 self.snapshots.store.discard(last_included, has_state);
             }
-            ApplyJob::Snapshot { reply } => match &self.failed {
-                None => self.snapshots.request(reply, events),
-                Some(why) => reply.send(Err(Refusal::Unknown(why.clone()))),
-            },
-            ApplyJob::Built(built) => match &self.failed {
-                None => self.snapshots.built(built, events),
-                Some(why) => self.snapshots.built_after_failure(built, why, events),
-            },
+            ApplyJob::Snapshot { freshness, reply } => self.snapshots.request(freshness, reply),
+            ApplyJob::Built(built) if self.failed.is_none() => self.snapshots.built(built, events),
+            ApplyJob::Built(built) => self.snapshots.built_after_failure(built, events),
             ApplyJob::Fail { why } => self.fail(why),
         }
     }

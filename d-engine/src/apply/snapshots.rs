@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 
 use crate::SnapshotSection;
 use crate::apply::{ApplyJob, ApplyQueue};
-use crate::event_loop::{EventLoop, Refusal, ReplySender};
+use crate::event_loop::{EventLoop, Freshness, Refusal, ReplySender};
 use crate::host::memory;
 use crate::metrics::Work;
 use crate::snapshots::store::{Configuration, SnapshotStore};
@@ -92,8 +92,8 @@ pub(crate) struct Progress {
     building: Option<JoinHandle<()>>,
     /// The callers that requested a snapshot before the current build began.
     served: Vec<ReplySender<LogId>>,
-    /// The callers that requested one after it began.
-    waiting: Vec<ReplySender<LogId>>,
+    /// The requests since then. Those that it does not satisfy share the next build.
+    waiting: Vec<Request>,
     not_before: Option<Instant>,
     is_supported: bool,
     /// A snapshot is due regardless of the thresholds.
@@ -102,6 +102,12 @@ pub(crate) struct Progress {
     measured_at: Instant,
     /// When an ordinary snapshot was last needed instead.
     demanded_at: Instant,
+}
+
+struct Request {
+    /// The entry that the snapshot must include.
+    index: u64,
+    reply: ReplySender<LogId>,
 }
 
 struct Unmeasured {
@@ -248,10 +254,12 @@ impl Snapshots {
         Some(at.saturating_duration_since(Instant::now()))
     }
 
-    /// Begins a snapshot if one is due.
+    /// Begins a snapshot if one is due, or a caller waits for one.
     pub(crate) fn maybe_begin(&mut self, log: &dyn LogStore, events: &EventLoop) {
         self.progress.measure(log);
-        if self.is_due() || self.is_checkpoint_due() {
+        self.answer_waiting();
+        let is_requested = !self.is_building() && !self.progress.waiting.is_empty();
+        if is_requested || self.is_due() || self.is_checkpoint_due() {
             self.begin(events);
         }
     }
@@ -302,24 +310,42 @@ impl Snapshots {
         }
     }
 
-    /// Handles a caller's request for a snapshot.
-    pub(crate) fn request(&mut self, reply: ReplySender<LogId>, events: &EventLoop) {
-        if self.progress.building.is_none() && !self.progress.is_behind() {
-            // The last snapshot may have been discarded as damaged.
-            let last = self.store.newest().filter(|newest| newest.at().index >= self.progress.last_at);
-            match last.filter(|_| !(self.store.is_portable_demanded() && self.store.has_checkpoint())) {
-                Some(newest) => return reply.send(Ok(newest.at())),
-                None if self.progress.label.at.index > 0 => {}
-                None => {
+    /// Queues a request until [`maybe_begin`](Self::maybe_begin), so that all requests in a batch of jobs share one build.
+    pub(crate) fn request(&mut self, freshness: Freshness, reply: ReplySender<LogId>) {
+        let index = match freshness {
+            Freshness::Current => self.progress.label.at.index,
+            Freshness::Any => 0,
+        };
+        self.progress.waiting.push(Request { index, reply });
+    }
+
+    /// Drops the requests whose callers have gone, and replies to those that need no further build.
+    fn answer_waiting(&mut self) {
+        let progress = &mut self.progress;
+        progress.waiting.retain(|request| !request.reply.is_closed());
+        // A build in progress may replace the newest snapshot with a checkpoint before the caller has opened it.
+        if progress.waiting.is_empty() || progress.building.is_some() {
+            return;
+        }
+        // The last snapshot may have been discarded as damaged.
+        let last = self.store.newest().map(|record| record.at()).filter(|at| at.index >= progress.last_at);
+        let usable = last.filter(|_| !(self.store.is_portable_demanded() && self.store.has_checkpoint()));
+        for request in std::mem::take(&mut progress.waiting) {
+            match usable {
+                Some(at) if at.index >= request.index => request.reply.send(Ok(at)),
+                _ if progress.label.at.index > 0 => progress.waiting.push(request),
+                _ => {
                     let why = "cannot take a snapshot: no entries have been applied yet";
-                    return reply.send(Err(unavailable(why.into())));
+                    request.reply.send(Err(unavailable(why.into())));
                 }
             }
         }
-        // A build in progress may predate the caller's latest write, so the caller waits for the next one.
-        self.progress.waiting.push(reply);
-        if self.progress.building.is_none() {
-            self.begin(events);
+    }
+
+    /// Fails the waiting requests of a replica that has failed.
+    pub(crate) fn refuse_waiting(&mut self, why: &str) {
+        for request in self.progress.waiting.drain(..) {
+            request.reply.send(Err(Refusal::Unknown(why.to_owned())));
         }
     }
 
@@ -333,7 +359,7 @@ impl Snapshots {
         self.progress.covered_bytes = self.progress.bytes;
         let label = self.progress.label.clone();
         let waiting = std::mem::take(&mut self.progress.waiting);
-        self.progress.served.extend(waiting);
+        self.progress.served.extend(waiting.into_iter().map(|request| request.reply));
         // Taking a snapshot does not change the state, and every replica would panic in the same way, so the node continues.
         let result = catch(|| {
             if self.takes_checkpoints() && self.checkpoint(label.clone())? {
@@ -411,8 +437,7 @@ impl Snapshots {
     }
 
     /// Like [`built`](Self::built) for a replica that has failed, whose state must not become a snapshot.
-    pub(crate) fn built_after_failure(&mut self, built: Built, why: &str, events: &EventLoop) {
-        self.progress.waiting.drain(..).for_each(|reply| reply.send(Err(Refusal::Unknown(why.to_owned()))));
+    pub(crate) fn built_after_failure(&mut self, built: Built, events: &EventLoop) {
         if built.at.is_some() { self.built(built, events) } else { self.finish() }
     }
 
@@ -441,9 +466,6 @@ impl Snapshots {
                 let why = format!("failed to take a snapshot: {error}");
                 served.into_iter().for_each(|reply| reply.send(Err(unavailable(why.clone()))));
             }
-        }
-        for reply in std::mem::take(&mut self.progress.waiting) {
-            self.request(reply, events);
         }
     }
 

@@ -194,8 +194,8 @@ impl Consensus {
             }
             Event::Transfer { to, reply } => Input::Transfer { id: calls.order(Order::Transfer(reply)), to },
             Event::Mark { data, reply } => Input::Mark { id: calls.order(Order::Mark(reply)), data: *data },
-            Event::Snapshot { reply } => {
-                self.jobs.push(ApplyJob::Snapshot { reply });
+            Event::Snapshot { freshness, reply } => {
+                self.jobs.push(ApplyJob::Snapshot { freshness, reply });
                 return None;
             }
         };

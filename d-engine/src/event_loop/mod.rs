@@ -72,8 +72,18 @@ pub(crate) enum Event {
     },
     /// The reply is the last entry of the snapshot, once that is durable.
     Snapshot {
+        freshness: Freshness,
         reply: ReplySender<LogId>,
     },
+}
+
+/// How recent a requested snapshot must be.
+#[derive(Clone, Copy)]
+pub(crate) enum Freshness {
+    /// It includes every entry that was applied before the request.
+    Current,
+    /// It need only cover the purged entries, so a build in progress suffices.
+    Any,
 }
 
 const _: () = assert!(size_of::<Event>() <= 48);
@@ -320,7 +330,11 @@ impl EventLoop {
     }
 
     pub(crate) fn snapshot(&self) -> Result<ReplyReceiver<LogId>, NotAccepted> {
-        self.submit(|reply| Event::Snapshot { reply })
+        self.snapshot_with(Freshness::Current)
+    }
+
+    pub(crate) fn snapshot_with(&self, freshness: Freshness) -> Result<ReplyReceiver<LogId>, NotAccepted> {
+        self.submit(|reply| Event::Snapshot { freshness, reply })
     }
 
     fn submit<T>(&self, call: impl FnOnce(ReplySender<T>) -> Event) -> Result<ReplyReceiver<T>, NotAccepted> {

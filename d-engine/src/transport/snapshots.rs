@@ -18,7 +18,7 @@ use d_engine_core::LogId;
 use d_engine_raft::NodeId;
 use tokio::time::Instant;
 
-use crate::event_loop::EventLoop;
+use crate::event_loop::{EventLoop, Freshness};
 use crate::metrics::Work;
 use crate::snapshots::store::{Record, SnapshotStore};
 use crate::transport::Transport;
@@ -94,7 +94,7 @@ impl Sending {
         if on_store(&self.store, |store| Ok(!store.has_checkpoint() && store.check_newest()?)).await.unwrap_or(true) {
             return false;
         }
-        let Ok(made) = self.events.snapshot() else { return false };
+        let Ok(made) = self.events.snapshot_with(Freshness::Any) else { return false };
         made.await.is_ok()
     }
 

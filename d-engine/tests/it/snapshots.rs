@@ -1,6 +1,8 @@
 //! Snapshots on one node: taking them, purging the log, and restarting from them.
 #![cfg(feature = "embedded")]
 
+mod sharing;
+
 use std::path::Path;
 
 use d_engine::archive::{SaveOptions, save};
