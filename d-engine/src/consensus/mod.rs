@@ -21,6 +21,7 @@ use d_engine_raft::{
     Answer, Body, Command, Driver, Event as CoreEvent, Input, Message, NodeId, Rejection, SnapshotTask,
 };
 use tokio::runtime::Handle;
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use crate::apply::ApplyJob;
@@ -72,6 +73,12 @@ pub(crate) struct Parts {
     pub(crate) stall_limit: Duration,
 }
 
+struct SendingTask {
+    task: JoinHandle<()>,
+    /// See [`Sending::responded`].
+    responded: Arc<Notify>,
+}
+
 pub(crate) struct Consensus {
     parts: Parts,
     events: Vec<Event>,
@@ -84,7 +91,7 @@ pub(crate) struct Consensus {
     sends: Vec<(NodeId, Message)>,
     log_reads: Vec<JoinHandle<()>>,
     /// The snapshot transfers in flight, one per replica.
-    sendings: BTreeMap<NodeId, JoinHandle<()>>,
+    sendings: BTreeMap<NodeId, SendingTask>,
     snapshot_retries: BTreeMap<NodeId, Arc<Mutex<Retries>>>,
     /// The hold that the core was last given.
     retain_from: Option<u64>,
@@ -217,6 +224,11 @@ impl Consensus {
         {
             tracing::debug!(from, "ignored an attempt to bootstrap, because a cluster exists");
         } else {
+            if let Some(sending) = self.sendings.get(&from)
+                && matches!(message.body, Body::AppendReply(_))
+            {
+                sending.responded.notify_one();
+            }
             return Some(Input::Message { from, message }.into());
         }
         None
@@ -423,6 +435,7 @@ impl Consensus {
     /// Sends the newest snapshot on the application's runtime, and cancels an older transfer to the same replica.
     fn send_snapshot(&mut self, to: NodeId, session: u64, term: u64) {
         let Parts { events, view, transport, snapshots, transfer_bytes_per_s, tokio, work, .. } = &self.parts;
+        let responded = Arc::new(Notify::new());
         let sending = Sending {
             node: view.node(),
             to,
@@ -434,15 +447,16 @@ impl Consensus {
             events: Arc::clone(events),
             work: Arc::clone(work),
             retries: Arc::clone(self.snapshot_retries.entry(to).or_default()),
+            responded: Arc::clone(&responded),
         };
         let events = Arc::clone(events);
         let task = tokio.spawn(async move {
             let installed = sending.run().await;
             events.report(Input::SnapshotSent { to, session, installed });
         });
-        self.sendings.retain(|_, sending| !sending.is_finished());
-        if let Some(older) = self.sendings.insert(to, task) {
-            older.abort();
+        self.sendings.retain(|_, sending| !sending.task.is_finished());
+        if let Some(older) = self.sendings.insert(to, SendingTask { task, responded }) {
+            older.task.abort();
         }
     }
 
@@ -490,7 +504,7 @@ impl LoopBody for Consensus {
         writer.queue().close();
         applying.queue().close();
         // What has arrived stays with the receivers, for the next leader's transfer.
-        self.sendings.values().for_each(JoinHandle::abort);
+        self.sendings.values().for_each(|sending| sending.task.abort());
         let until = Instant::now() + LOG_READ_WAIT;
         let mut is_late = false;
         // Polled, because the application's runtime, and its timers, may have ended.

@@ -1,8 +1,8 @@
 //! Sends this node's snapshot to a replica that needs it, or to a client that saves it.
 //!
 //! Only one chunk is in memory at a time, and it is read on tokio's blocking pool. Dropping the future cancels a
-//! transfer, and the next transfer of the same snapshot resumes from what has arrived. If the snapshot is damaged or
-//! missing, the node takes a new one immediately, since it has the whole state.
+//! transfer, and the next transfer of the same snapshot resumes from what has arrived. If the snapshot is damaged,
+//! missing or a checkpoint, the node takes a new one as soon as the replica responds.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -16,7 +16,8 @@ use d_engine_api::{
 };
 use d_engine_core::LogId;
 use d_engine_raft::NodeId;
-use tokio::time::Instant;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
 
 use crate::event_loop::{EventLoop, Freshness};
 use crate::metrics::Work;
@@ -26,6 +27,9 @@ use crate::transport::retries::Retries;
 use crate::util::sync::lock;
 use crate::util::threads::spawn_blocking;
 use crate::view::View;
+
+/// How long an attempt waits for a response from the replica, without which it does not request a new snapshot.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One transfer to a replica.
 pub(crate) struct Sending {
@@ -41,6 +45,8 @@ pub(crate) struct Sending {
     pub(crate) work: Arc<Work>,
     /// Shared by successive transfers to this replica.
     pub(crate) retries: Arc<Mutex<Retries>>,
+    /// Notified when the replica responds to a heartbeat.
+    pub(crate) responded: Arc<Notify>,
 }
 
 /// Why a snapshot was not sent.
@@ -67,10 +73,16 @@ impl Sending {
         if let Some(time) = not_before {
             tokio::time::sleep_until(time).await;
         }
-        let _portable = self.store.demand_portable();
         let mut result = self.send().await;
-        if matches!(&result, Err(NotSent { is_file_suspect: true, .. })) && self.has_repaired().await {
-            result = self.send().await;
+        if matches!(&result, Err(NotSent { is_file_suspect: true, .. })) {
+            if timeout(RESPONSE_TIMEOUT, self.responded.notified()).await.is_ok() {
+                let _portable = self.store.demand_portable();
+                if self.has_repaired().await {
+                    result = self.send().await;
+                }
+            } else {
+                result = Err(format!("node {to} does not respond").into());
+            }
         }
         self.view.note_transfer(to, None);
         match result {
@@ -88,9 +100,9 @@ impl Sending {
         }
     }
 
-    /// Makes another snapshot if the newest one is damaged, missing or a checkpoint; true if that has helped.
+    /// Requests another snapshot if the newest one is damaged, missing or a checkpoint; true if that has helped.
     async fn has_repaired(&self) -> bool {
-        // What cannot be read now for want of something may be sound.
+        // A snapshot that cannot be read during a shortage may be intact.
         if on_store(&self.store, |store| Ok(!store.has_checkpoint() && store.check_newest()?)).await.unwrap_or(true) {
             return false;
         }
@@ -109,6 +121,8 @@ impl Sending {
             SnapshotAnswer::Held(id) => return Ok(Some(id)),
             SnapshotAnswer::Accepted(sink) => sink,
         };
+        // If a checkpoint replaced the snapshot now, an interrupted transfer could not resume.
+        let _portable = self.store.demand_portable();
         let mut chunks = Chunks::new(file, sink.offset().min(total), total, self.bytes_per_s);
         let first = chunks.offset;
         tracing::info!(node = self.node, to = self.to, index = record.at().index, total, first, "sending a snapshot");

@@ -92,3 +92,39 @@ async fn a_peer_repairs_a_table_that_is_damaged_in_both_copies() {
     assert!(cluster.directory(3).join("damaged").exists());
     cluster.digests_agree().await.unwrap();
 }
+
+#[cfg(feature = "rocksdb")]
+#[tokio::test(flavor = "multi_thread")]
+async fn no_ordinary_snapshot_is_built_for_a_member_that_is_down_and_one_after_it_returns() {
+    use crate::support::{purge_beyond, stable_leader};
+
+    let configure = |config| stable_leader(with_checkpoints(config, Engine::Rocksdb));
+    let cluster = d_engine::testing::Cluster::builder(3).configure(configure).start().await.unwrap();
+    let leader = cluster.wait_for_leader().await.unwrap();
+    let behind = leader.id() % 3 + 1;
+    cluster.shut_down(behind).await.unwrap();
+    purge_beyond(&leader, leader.put("k", "v").await.unwrap().index).await;
+    let checkpoint = leader.status().snapshot;
+    // The leader attempts a transfer at each heartbeat until this key expires.
+    let timer = d_engine::key_value::Put::new("timer", "").ttl(std::time::Duration::from_secs(1));
+    leader.put_with(timer).await.unwrap();
+    while leader.get("timer").await.unwrap().record.is_some() {
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+    assert_eq!(leader.status().snapshot, checkpoint);
+    let checkpoint = leader.snapshot().await.unwrap().index;
+    assert!(has_only_a_checkpoint(&cluster.directory(leader.id())));
+
+    leader.put("k", "v").await.unwrap();
+    let returned = cluster.restart(behind).await.unwrap();
+    let mut seen = std::collections::BTreeSet::from([Some(checkpoint)]);
+    let catching_up = async {
+        while returned.status().applied < checkpoint {
+            leader.put("k", "v").await.unwrap();
+            seen.insert(leader.status().snapshot);
+        }
+    };
+    tokio::time::timeout(crate::support::WITHIN, catching_up).await.unwrap();
+    seen.insert(leader.status().snapshot);
+    assert_eq!(seen.len(), 2, "{seen:?}");
+}
