@@ -8,6 +8,7 @@
 //! | `installing` | received, verified and marked for installation | startup resumes the installation |
 //! | `INDEX-TERM` | a snapshot of this node's state; the newest ones are kept | kept |
 //! | `replaced` | a snapshot that makes way for another one of the same entry | put back if that one is missing |
+//! | `discarded`, `discarded_NAME` | being removed | removed |
 //! | `damaged_INDEX_TIME` | a damaged snapshot that was set aside | ignored |
 //!
 //! Consensus decides what to install, send or purge, and when.
@@ -17,6 +18,7 @@ mod checkpoints;
 mod files;
 mod place;
 mod receiving;
+mod removal;
 pub(crate) mod volatile;
 
 use std::fs::{self, File};
@@ -40,7 +42,7 @@ use crate::util::sync::lock;
 const BUILDING: &str = "building";
 const RECEIVING: &str = "receiving";
 const INSTALLING: &str = "installing";
-/// Was `INSTALLING`, and goes.
+/// The prefix of a directory that is being removed.
 const DISCARDED: &str = "discarded";
 const REPLACED: &str = "replaced";
 /// The spare snapshot is removed if it is twice as large as the newest one, and larger by at least this many bytes.
@@ -131,7 +133,8 @@ impl SnapshotStore {
         };
         for path in entries {
             match path.file_name().and_then(|name| name.to_str()) {
-                Some(BUILDING | RECEIVING | DISCARDED | REPLACED) => place.remove(&path)?,
+                Some(BUILDING | RECEIVING | REPLACED) => place.remove(&path)?,
+                Some(name) if name.starts_with(DISCARDED) => place.remove(&path)?,
                 Some(INSTALLING) => match Record::load(&path)? {
                     // Without a cluster, the start discards the snapshot.
                     record if cluster == 0 || record.metadata.cluster == cluster => {
@@ -265,7 +268,8 @@ impl SnapshotStore {
         let old = self.keep(&mut lock(&self.shelf), &dir, Arc::new(record))?;
         self.remove_old(old);
         // If this fails, the next replacement or start removes it.
-        let _ = self.place.remove(&self.dir.join(REPLACED));
+        let _ = self.remove_atomically(REPLACED);
+        self.remove_remnants(at);
         Ok(())
     }
 
@@ -296,7 +300,7 @@ impl SnapshotStore {
         // The log may be purged up to this entry, so one of its snapshots must exist at all times.
         let (replaced, is_replacement) = (self.dir.join(REPLACED), named.exists());
         if is_replacement {
-            self.place.remove(&replaced)?;
+            self.remove_atomically(REPLACED)?;
             self.place.rename(&named, &replaced).map_err(io_error("replacing", &named))?;
         }
         if let Err(error) = self.place.rename(dir, &named) {
@@ -321,14 +325,6 @@ impl SnapshotStore {
             old.push(shelf.kept.remove(0));
         }
         Ok(old)
-    }
-
-    fn remove_old(&self, old: Vec<Arc<Record>>) {
-        for dir in old.iter().map(|record| self.dir_of(record.at())) {
-            if let Err(error) = self.place.remove(&dir) {
-                tracing::warn!(%error, "failed to remove an old snapshot");
-            }
-        }
     }
 
     /// A sender offers a snapshot; gives the sender's turn and the place where it is to begin.
@@ -388,7 +384,7 @@ impl SnapshotStore {
             return Err(Error::invalid("another snapshot is being installed"));
         }
         // Left by a removal that failed; nothing stands for it any more.
-        self.remove_installing()?;
+        self.remove_atomically(INSTALLING)?;
         self.place
             .rename(&self.dir.join(RECEIVING), &self.dir.join(INSTALLING))
             .map_err(io_error("marking", &self.dir))?;
@@ -408,22 +404,10 @@ impl SnapshotStore {
     pub(crate) fn discard(&self, at: LogId, has_state: bool) {
         let mut shelf = lock(&self.shelf);
         let Some(mut marked) = shelf.marked.take_if(|marked| marked.record.at() == at) else { return };
-        if let Err(error) = self.remove_installing() {
+        if let Err(error) = self.remove_atomically(INSTALLING) {
             tracing::warn!(%error, "failed to remove a snapshot that is no longer needed");
         }
         marked.answer(has_state);
-    }
-
-    /// Takes the mark away in one step, durably, before anything under it goes: half a marked snapshot must never be found.
-    fn remove_installing(&self) -> Result<()> {
-        let (marked, discarded) = (self.dir.join(INSTALLING), self.dir.join(DISCARDED));
-        if !marked.exists() {
-            return Ok(());
-        }
-        self.place.remove(&discarded)?;
-        self.place.rename(&marked, &discarded).map_err(io_error("discarding", &marked))?;
-        self.place.sync()?;
-        self.place.remove(&discarded)
     }
 
     /// Until the guard is dropped, the state machine is loading the marked snapshot, and a read may block its thread.

@@ -11,7 +11,7 @@ use crate::util::fs::{create, entries, io_error, sync_dir, sync_file, write_sync
 
 /// The snapshot itself, whatever the state machine called it.
 pub(super) const DATA: &str = "snapshot.bin";
-const METADATA: &str = "metadata.slots";
+pub(super) const METADATA: &str = "metadata.slots";
 /// Holds the index of the configuration's entry, in decimal.
 const INDEX: &str = "configuration-index";
 /// How the names of files begin that are no part of a snapshot: see `StateMachine::generate_snapshot_data`.

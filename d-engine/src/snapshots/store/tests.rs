@@ -184,3 +184,35 @@ fn a_temporary_store_goes_with_its_node() {
     drop(store);
     assert!(!path.exists());
 }
+
+#[test]
+fn an_old_snapshot_loses_its_name_before_its_files_and_a_start_removes_the_rest() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = SnapshotStore::open(&dir.path().join("snapshots"), 1, CLUSTER).unwrap();
+    let old = store.dir_of(build(&store, LogId::new(1, 1), b"abc").at());
+    // A file in place of the directory can be renamed, but stops the deletion.
+    fs::remove_dir_all(&old).unwrap();
+    fs::write(&old, b"").unwrap();
+    let new = store.dir_of(build(&store, LogId::new(1, 2), b"abc").at());
+    let rest = entries(&store.dir).unwrap().into_iter().find(|path| *path != new).unwrap();
+    fs::remove_file(&rest).unwrap();
+    fs::create_dir_all(rest.join("local-checkpoint")).unwrap();
+    assert!(check::check_snapshots(dir.path()).is_empty());
+    assert_eq!(entries(&reopen(store).dir).unwrap(), [new]);
+}
+
+#[test]
+fn a_new_snapshot_removes_only_older_directories_without_metadata() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = SnapshotStore::open(dir.path(), 1, CLUSTER).unwrap();
+    let [remnant, garbled, newer] = [1, 2, 9].map(|index| store.dir_of(LogId::new(1, index)));
+    let foreign = dir.path().join("1-1");
+    let paths = [&remnant, &garbled, &newer, &foreign];
+    for path in paths {
+        fs::create_dir(path).unwrap();
+        fs::write(path.join(DATA), b"abc").unwrap();
+    }
+    fs::write(garbled.join(files::METADATA), b"?").unwrap();
+    build(&reopen(store), LogId::new(1, 5), b"abc");
+    assert_eq!(paths.map(|path| path.exists()), [false, true, true, true]);
+}
