@@ -22,7 +22,7 @@ files! {
     Log: LOG = "log";
     State: KV = "kv", STATE = "state";
     Snapshots: SNAPSHOTS = "snapshots";
-    Aside: DAMAGED = "damaged", STALE = "kv.stale", INCOMING = "snapshots.incoming";
+    Aside: DAMAGED = "damaged", STALE = "kv.stale", DISCARDED = "kv.discarded", INCOMING = "snapshots.incoming";
     Marker: ENGINE = "ENGINE", MACHINE = "MACHINE_NAME", SEAL = "KV_CLOSED",
         ACCESS = "ACCESS", MEMBER_LEVELS = "MEMBER_LEVELS", MEMBER_LIMITS = "MEMBER_LIMITS",
         MEMBER_QUOTAS = "MEMBER_QUOTAS", PROMOTIONS = "PROMOTIONS", RESERVE = "RESERVE",

@@ -9,9 +9,10 @@ use d_engine_raft::StartError;
 
 use super::volume;
 use crate::StartupError;
+use crate::file_names::DISCARDED;
 pub(crate) use crate::file_names::KV;
 pub(crate) use crate::file_names::STALE;
-use crate::util::fs::sync_dir;
+use crate::util::fs::{parent, sync_dir};
 
 /// Collects the files inside `kv`, and becomes [`STALE`] once it has all of them.
 const COLLECTING: &str = "kv.stale.tmp";
@@ -35,15 +36,28 @@ pub(crate) fn set_aside(dir: &Path) -> Result<()> {
     volume::gather(&kv, contents(&kv)?, &kv.join(COLLECTING), &kv.join(STALE))
 }
 
-/// Deletes the stale data durably, if there is any.
+/// Deletes the stale data durably, if there is any. It is renamed first, because a recovery would prefer even a part of it to `kv`.
 pub(crate) fn remove(dir: &Path) -> Result<()> {
-    find(dir).map_or(Ok(()), |stale| volume::remove(&stale))
+    finish_removal(dir)?;
+    let Some(stale) = find(dir) else { return Ok(()) };
+    // A full disk or an overlay file system may refuse the rename, and the space is needed all the same.
+    if std::fs::rename(&stale, stale.with_file_name(DISCARDED)).is_err() {
+        return volume::remove(&stale);
+    }
+    sync_dir(parent(&stale))?;
+    finish_removal(dir)
+}
+
+/// Deletes what an interrupted [`remove`] has left.
+pub(crate) fn finish_removal(dir: &Path) -> Result<()> {
+    let places = [dir.join(DISCARDED), dir.join(KV).join(DISCARDED)];
+    places.iter().filter(|path| path.is_dir()).try_for_each(|path| volume::remove(path))
 }
 
 /// Lists what belongs to the store in one of its directories, which may not exist.
 pub(crate) fn contents(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut paths = volume::contents(dir)?;
-    paths.retain(|path| !path.ends_with(STALE));
+    paths.retain(|path| !path.ends_with(STALE) && !path.ends_with(DISCARDED));
     Ok(paths)
 }
 

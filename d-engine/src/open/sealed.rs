@@ -115,6 +115,7 @@ fn is_intact(dir: &OpenDirectory, root: &Path) -> Result<bool> {
 
 /// Deletes the stale data early if two copies do not fit, provided that an intact snapshot covers the purged entries.
 fn make_room(dir: &Path, storage: &Storage) -> Result<()> {
+    stale::finish_removal(dir)?;
     if stale::find(dir).is_none_or(|stale| free_bytes(&stale) >= size_on_disk(&stale) + REBUILD_MARGIN_BYTES) {
         return Ok(());
     }

@@ -49,7 +49,7 @@ async fn keys_in<B: Backend>(dir: &Path) -> usize {
     for key in 0..KEYS {
         found += usize::from(node.get(format!("key {key}")).await.unwrap().value.is_some_and(|it| it == value(key)));
     }
-    for name in ["KV_CLOSED", "kv.stale", "kv/kv.stale", "damaged"] {
+    for name in ["KV_CLOSED", "kv.stale", "kv/kv.stale", "kv.discarded", "kv/kv.discarded", "damaged"] {
         assert!(!dir.join(name).exists(), "{name} exists while the node runs");
     }
     node.shutdown().await.unwrap();
@@ -195,7 +195,7 @@ async fn a_start_resumes_after_a_crash_at_each_step_twice_in_a_row() {
         fs::rename(dir.join("kv"), dir.join("kv.stale")).unwrap();
     }
     type Crash = fn(&Path);
-    let crashes: [(&str, Crash); 6] = [
+    let crashes: [(&str, Crash); 7] = [
         ("while running", unseal),
         ("while sealing", |dir| fs::rename(dir.join("KV_CLOSED"), dir.join("KV_CLOSED.tmp")).unwrap()),
         ("before removing the seal", set_aside),
@@ -210,6 +210,11 @@ async fn a_start_resumes_after_a_crash_at_each_step_twice_in_a_row() {
         ("while deleting the old data", |dir| {
             unseal(dir);
             fs::create_dir_all(dir.join("kv.stale/sled")).unwrap();
+        }),
+        ("after renaming the old data for its deletion", |dir| {
+            unseal(dir);
+            fs::create_dir_all(dir.join("kv.discarded/sled")).unwrap();
+            fs::create_dir_all(dir.join("kv/kv.discarded/sled")).unwrap();
         }),
         ("while installing a snapshot", |dir| {
             unseal(dir);
