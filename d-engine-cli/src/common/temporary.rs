@@ -2,15 +2,14 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
-
-use tempfile::TempDir;
+use std::path::{Path, PathBuf};
 
 /// A file that is locked while the process lives; it tells a temporary directory from others with a similar name.
 const MARK: &str = ".temporary";
 
 pub(crate) struct Temporary {
-    directory: TempDir,
+    path: PathBuf,
+    is_kept: bool,
     _lock: File,
 }
 
@@ -34,19 +33,28 @@ impl Temporary {
             let lock = File::create(&path)?;
             // Another command may have removed it before the lock.
             if lock.try_lock().is_ok() && path.exists() {
-                return Ok(Self { directory, _lock: lock });
+                return Ok(Self { path: directory.keep(), is_kept: false, _lock: lock });
             }
         }
     }
 
     pub(crate) fn path(&self) -> &Path {
-        self.directory.path()
+        &self.path
     }
 
     /// Leaves the directory where it is, for good.
-    pub(crate) fn keep(self) {
+    pub(crate) fn keep(mut self) {
         let _ = fs::remove_file(self.path().join(MARK));
-        let _ = self.directory.keep();
+        self.is_kept = true;
+    }
+}
+
+impl Drop for Temporary {
+    fn drop(&mut self) {
+        if !self.is_kept {
+            // The next command removes what is left.
+            let _ = remove(&self.path);
+        }
     }
 }
 
@@ -59,9 +67,22 @@ fn remove_abandoned(temporary: &Path, beginning: &str) {
             && let Ok(lock) = File::open(entry.path().join(MARK))
             && lock.try_lock().is_ok()
         {
-            let _ = fs::remove_dir_all(entry.path());
+            let _ = remove(&entry.path());
         }
     }
+}
+
+/// Removes the mark last, so that the next command recognises what an interruption leaves.
+fn remove(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            fs::remove_dir_all(entry.path())?;
+        } else if entry.file_name() != MARK {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    fs::remove_dir_all(dir)
 }
 
 #[cfg(test)]
