@@ -90,16 +90,18 @@ impl Members {
         lock(&self.0).values().map(|known| known.facts.store_limits).fold(StoreLimits::FULL, StoreLimits::and)
     }
 
-    /// Returns a voter's quota that is exceeded, or else the smallest. Every replica holds the same data, and the local size is the
-    /// more recent one.
-    pub(crate) fn tightest_quota(&self, own: Option<Quota>, data_bytes: Option<u64>) -> Option<Quota> {
+    /// The largest size of the data in memory that a member has reported recently, or 0.
+    pub(crate) fn reported_data_bytes(&self) -> u64 {
+        lock(&self.0).values().filter_map(|known| Some(known.recent()?.quota?.data_bytes)).max().unwrap_or(0)
+    }
+
+    /// Returns a voter's quota that `data_bytes` exceeds, or else the smallest. Every replica holds the same data.
+    pub(crate) fn tightest_quota(&self, own: Option<Quota>, data_bytes: u64) -> Option<Quota> {
         let table = lock(&self.0);
-        let data_bytes =
-            data_bytes.or_else(|| table.values().filter_map(|it| Some(it.recent()?.quota?.data_bytes)).max());
         let others = table.values().filter(|known| known.is_voter).filter_map(|known| {
             let mut quota = known.recent().and_then(|report| report.quota).unwrap_or_default();
             (quota.node, quota.max_bytes) = (known.facts.node, known.facts.quota_bytes?);
-            quota.data_bytes = data_bytes.unwrap_or(0);
+            quota.data_bytes = data_bytes;
             Some(quota)
         });
         own.into_iter()

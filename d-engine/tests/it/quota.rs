@@ -212,6 +212,32 @@ async fn a_leader_with_data_on_disk_enforces_the_quota_of_a_voter_with_data_in_m
 }
 
 #[cfg(feature = "sled")]
+#[tokio::test]
+async fn a_leader_with_data_on_disk_enforces_the_quota_of_a_voter_that_is_down() {
+    let router = LocalRouter::new();
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = Vec::new();
+    for id in 1..=3 {
+        let node = in_memory(builder(with_quota(stable_leader(founder_in_process(id, "unused"))))).in_process(&router);
+        let node = if id == 3 { node } else { node.state_machine(on_disk(&directory.path().join(id.to_string()))) };
+        nodes.push(node.start().await.unwrap());
+    }
+    fill_half(&nodes[0]).await;
+    until("all nodes know the quota", || nodes.iter().all(|node| node.quota().is_some())).await;
+    nodes.pop().unwrap().shutdown().await.unwrap();
+    eventually(|| nodes[0].put("large", vec![0; QUOTA as usize / 2])).await;
+    let all_report = |is_exceeded| {
+        nodes.iter().all(|node| node.quota().is_some_and(|quota| quota.node == 3 && quota.is_exceeded() == is_exceeded))
+    };
+    until("the quota is exceeded", || all_report(true)).await;
+    assert!(is_over_quota(&nodes[0].put("k", vec![0; VALUE_LEN]).await));
+    nodes[0].delete("large").await.unwrap();
+    until("there is room", || all_report(false)).await;
+    nodes[0].put("k", "v").await.unwrap();
+    shut_down(nodes).await;
+}
+
+#[cfg(feature = "sled")]
 fn on_disk(directory: &std::path::Path) -> Arc<KvStateMachine> {
     Arc::new(KvStateMachine::new(d_engine::sled::SledKvStore::open(directory).unwrap()).unwrap())
 }

@@ -35,6 +35,8 @@ pub(crate) struct Quotas {
     /// The value of `proposed` up to which the data is certain to fit, so that most writes need not read its size.
     unchecked_until: AtomicU64,
     own_max: AtomicU64,
+    /// The last known size of the data on disk, which applies while the store measures it again.
+    disk_data_bytes: AtomicU64,
     is_memory_short: AtomicBool,
     pub(crate) copies: Copies,
 }
@@ -86,9 +88,20 @@ impl NodeCore {
 
     /// Returns the quota that limits the cluster, as far as this node knows: one that is exceeded, or else the smallest.
     pub(crate) fn quota(&self) -> Option<Quota> {
-        // A node whose data is on disk cannot apply a quota before a voter has reported the size.
-        let data = self.data_bytes();
-        self.members.tightest_quota(self.own_quota(), data).filter(|quota| data.is_some() || quota.data_bytes > 0)
+        let data_bytes = self.data_bytes().or_else(|| self.estimated_data_bytes())?;
+        self.members.tightest_quota(self.own_quota(), data_bytes)
+    }
+
+    /// Estimates the memory that this node's data on disk occupies on other members. Their reports are not enough, because a voter
+    /// that is down or behind has yet to load the latest data. Returns `None` if no data is known.
+    fn estimated_data_bytes(&self) -> Option<u64> {
+        let local = &self.quotas.disk_data_bytes;
+        if let Some(counts) = self.machine.ask(|machine| machine.key_value_counts()).flatten()
+            && let Some(bytes) = counts.data_bytes
+        {
+            local.store(bytes + counts.leases * LEASE_BYTES, Ordering::Relaxed);
+        }
+        Some(local.load(Ordering::Relaxed).max(self.members.reported_data_bytes())).filter(|bytes| *bytes > 0)
     }
 
     /// Returns `None` if this node has no quota, or does not keep key-value data in memory.
@@ -146,11 +159,11 @@ impl NodeCore {
         self.quota().is_some_and(|quota| quota.data_bytes >= SMALL_BYTES)
     }
 
-    /// A leader whose data is on disk learns the size of the data only from its peers' reports.
+    /// A leader whose data is on disk learns its exact size in memory only from its peers' reports.
     pub(crate) fn depends_on_peer_quotas(&self) -> bool {
         self.quotas.proposed.load(Ordering::Relaxed) >= SMALL_BYTES
             && self.data_bytes().is_none()
-            && self.members.tightest_quota(None, None).is_some()
+            && self.members.tightest_quota(None, 0).is_some()
     }
 }
 
