@@ -1,12 +1,10 @@
 //! The directory of one store: its lock, its format file, its free space. Nothing here calls RocksDB.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 
-use d_engine_core::directory::{
-    FORMAT, FileLock, OpenDirectory, create_durably, create_file, has_format, make_private, parent_of,
-};
+use d_engine_core::directory::{FORMAT, FileLock, OpenDirectory, create_durably, has_format, make_private, parent_of};
 use d_engine_core::{Error, Result};
 
 const VERSION: u32 = 1;
@@ -137,14 +135,11 @@ fn has_checkpoints(dir: &Path) -> bool {
     matches!(has_format(dir, WITH_CHECKPOINTS), Ok(true))
 }
 
-/// Gives a file of the directory new content, in one step for a crash. Durable once the directory is synced. After an error
-/// the old content is there.
+/// Replaces a small file atomically, and names it in an error. It is durable once `dir` is fsynced.
 pub(crate) fn replace_file(dir: &Path, name: &str, content: &[u8]) -> Result<()> {
-    let temporary = dir.join(format!("{name}.tmp"));
-    create_file(&temporary)
-        .and_then(|mut file| file.write_all(content).and_then(|()| file.sync_all()))
-        .and_then(|()| fs::rename(&temporary, dir.join(name)))
-        .map_err(|error| Error::refused(format!("writing {}", dir.join(name).display()), error))
+    let path = dir.join(name);
+    d_engine_core::directory::replace_file(&path, content)
+        .map_err(|error| Error::refused(format!("writing {}", path.display()), error))
 }
 
 pub(crate) fn sync_dir(dir: &Path) -> Result<()> {

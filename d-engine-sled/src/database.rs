@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fmt;
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Write};
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use d_engine_core::directory::{
-    FORMAT, FileLock, OpenDirectory, create_durably, create_file, has_format, make_private, parent_of, sync_dir,
+    FORMAT, FileLock, OpenDirectory, create_durably, has_format, make_private, parent_of, replace_file, sync_dir,
 };
 use d_engine_core::platform::open_for_sync;
 use d_engine_core::sync::lock;
@@ -227,15 +227,7 @@ impl Drop for Database {
 
 /// Replaces `FORMAT` atomically. It is durable once `dir` is fsynced.
 pub(crate) fn write_format(dir: &Path, format: &str) -> io::Result<()> {
-    replace_file(dir, FORMAT, format)
-}
-
-fn replace_file(dir: &Path, name: &str, text: &str) -> io::Result<()> {
-    let temporary = dir.join(name).with_extension("tmp");
-    let mut file = create_file(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&temporary, dir.join(name))
+    replace_file(&dir.join(FORMAT), format)
 }
 
 /// Drops the last handle, and waits until sled's threads have closed its file: they may outlive the handle for a moment, and

@@ -23,7 +23,7 @@
 mod open;
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
-use std::io;
+use std::io::{self, Write as _};
 use std::path::Path;
 
 use crate::{Error, Result};
@@ -126,6 +126,20 @@ pub fn create_private(dir: &Path) -> io::Result<()> {
 /// If the file cannot be opened for writing.
 pub fn create_file(path: &Path) -> io::Result<File> {
     private_file().write(true).create(true).truncate(true).open(path)
+}
+
+/// Creates or replaces a small file atomically, through `PATH.tmp`. It is durable once its directory is [fsynced](sync_dir).
+///
+/// # Errors
+/// If the file cannot be written, fsynced or renamed. It then keeps its old contents.
+#[doc(hidden)]
+pub fn replace_file(path: &Path, contents: impl AsRef<[u8]>) -> io::Result<()> {
+    let temporary = crate::compat::with_added_extension(path, "tmp");
+    let mut file = create_file(&temporary)?;
+    file.write_all(contents.as_ref())?;
+    file.sync_all()?;
+    drop(file);
+    fs::rename(&temporary, path)
 }
 
 /// Returns options that create a file for its owner alone.

@@ -5,10 +5,10 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use d_engine_core::directory::sync_dir;
+use d_engine_core::directory::{replace_file, sync_dir};
 use d_engine_core::{Error, Result};
 
-use super::{Database, SLED, replace_file, sync_files};
+use super::{Database, SLED, sync_files};
 
 const CURRENT: &str = "CURRENT";
 /// The databases take these names in turn.
@@ -44,7 +44,7 @@ impl Database {
         let doing = self.place("switching to the new database");
         let synced = sync_files(&self.path).and_then(|()| sync_dir(&self.dir));
         synced
-            .and_then(|()| replace_file(&self.dir, CURRENT, old.other_name()))
+            .and_then(|()| replace_file(&self.dir.join(CURRENT), old.other_name()))
             .map_err(|error| Error::refused(&doing, error))?;
         // After this error, a crash could leave either one.
         sync_dir(&self.dir).map_err(|error| old.poison(Error::io(doing, error)))

@@ -81,9 +81,7 @@ pub(crate) fn remove_abandoned(parent: &Path, prefix: &str) {
 
 /// Creates or replaces a small file, atomically and durably.
 pub(crate) fn replace(path: &Path, contents: &(impl AsRef<[u8]> + ?Sized)) -> Result<()> {
-    let unfinished = d_engine_core::compat::with_added_extension(path, "tmp");
-    write_synced(create(&unfinished), path, contents)?;
-    fs::rename(&unfinished, path).map_err(io_error("writing", path))?;
+    directory::replace_file(path, contents).map_err(io_error("writing", path))?;
     sync_dir(parent(path))
 }
 
