@@ -16,7 +16,6 @@ use crate::layers::Layers;
 use crate::recent::{AMPLE_SPACE, Recent};
 use crate::tree::Tree;
 use crate::unpoisoned;
-use crate::writeback::COMMIT_THREAD;
 
 /// During a commit, writes are delayed from the first of these fullnesses, and blocked from the second.
 const DELAYED_FROM: f64 = 0.25;
@@ -159,7 +158,11 @@ impl Commits {
         // The previous thread is at most freeing its buffer.
         let _ = writer.state.thread.take().map(JoinHandle::join);
         let commits = Arc::clone(self);
-        match thread::Builder::new().name(COMMIT_THREAD.into()).spawn(move || commits.commit_frozen()) {
+        let commit = move || {
+            commits.directory.pauses.assign_to(thread::current().id());
+            commits.commit_frozen();
+        };
+        match thread::Builder::new().name("redb-commit".into()).spawn(commit) {
             Ok(thread) => writer.state.thread = Some(thread),
             Err(_) => writer.finish(apply_frozen(&self.current())),
         }

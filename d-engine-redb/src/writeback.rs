@@ -9,6 +9,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 use redb::backends::FileBackend;
@@ -25,17 +26,24 @@ const PAUSE_FACTOR: u32 = 4;
 /// Bounds the delay for a caller that starts to wait during a pause.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// Only this thread pauses. A copy of the store, which another one writes, must keep up with the writes.
-pub(crate) const COMMIT_THREAD: &str = "redb-commit";
-
 /// Whether the files of a store pause between their steps.
 #[derive(Debug, Default)]
 pub(crate) struct Pauses {
     are_allowed: AtomicBool,
     total: Mutex<Duration>,
+    /// Only this thread pauses. A copy of the store, which another one writes, must keep up with the writes.
+    thread: Mutex<Option<ThreadId>>,
 }
 
 impl Pauses {
+    pub(crate) fn assign_to(&self, thread: ThreadId) {
+        *unpoisoned(self.thread.lock()) = Some(thread);
+    }
+
+    fn apply_to(&self, thread: ThreadId) -> bool {
+        *unpoisoned(self.thread.lock()) == Some(thread)
+    }
+
     pub(crate) fn allow(&self, are_allowed: bool) {
         self.are_allowed.store(are_allowed, Ordering::Relaxed);
     }
@@ -54,7 +62,7 @@ impl Pauses {
         if self.are_allowed() {
             let pause = PAUSE_MAX.min(step * PAUSE_FACTOR);
             *unpoisoned(self.total.lock()) += pause;
-            std::thread::sleep(pause);
+            thread::sleep(pause);
         }
     }
 }
@@ -98,7 +106,7 @@ impl StorageBackend for PacedFile {
         let dirty = std::mem::take(&mut *unpoisoned(self.dirty.lock()));
         if let Some(file) = &self.handle {
             let none = Pauses::default();
-            let pauses = if std::thread::current().name() == Some(COMMIT_THREAD) { &*self.pauses } else { &none };
+            let pauses = if self.pauses.apply_to(thread::current().id()) { &*self.pauses } else { &none };
             for range in steps(dirty, pauses) {
                 let started = Instant::now();
                 // The kernel reports a failed write only once, so the fsync would succeed after an error here.
