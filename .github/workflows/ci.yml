@@ -94,8 +94,10 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        lane: [backup, postgres, soak, laws, clients, packages, manual, timed, macos, windows, msrv]
+        lane: [backup, postgres, laws, clients, packages, manual, timed, macos, windows, msrv]
         include:
+          - { lane: soak, steps: soak --skip chaos-large }
+          - { lane: soak, steps: --only chaos-large }
           - { lane: accidents, steps: --only accidents-1 }
           - { lane: accidents, steps: --only accidents-2 }
           - { lane: accidents, steps: --only accidents-3 }

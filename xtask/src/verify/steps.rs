@@ -533,6 +533,17 @@ pub(super) const STEPS: &[Step] = &[
     ),
     on_rocksdb(
         Soak,
+        "chaos-large",
+        "four times as much data as memory, on RocksDB with and without checkpoints, redb and sled",
+        Programs(&[
+            "chaos --json --large --seed={1+1r} --engine=rocksdb",
+            "chaos --json --large --seed={1+1r} --engine=rocksdb+checkpoints",
+            "chaos --json --large --seed={1+1r} --engine=redb",
+            "chaos --json --large --seed={1+1r} --engine=sled",
+        ]),
+    ),
+    on_rocksdb(
+        Soak,
         "accidents-engines",
         "the sample of operating accidents on RocksDB with and without checkpoints, redb and sled",
         Programs(&["chaos --json --accidents=sample --engine=rocksdb,rocksdb+checkpoints,redb,sled"]),
