@@ -20,7 +20,7 @@ use d_engine_core::{
 use crate::app::{self, Applied, Attached, Handler};
 use crate::apply::evaluate::evaluate;
 use crate::apply::records_size::RecordsSize;
-use crate::chunk::budget::{BUDGET_BYTES, Budget};
+use crate::chunk::budget::{BUDGET_BYTES, Budget, RecordLenMax};
 use crate::chunk::overlay::Deferral;
 use crate::format::cluster_label;
 use crate::format::layout::{
@@ -270,7 +270,9 @@ impl KvStateMachine {
         // An application's commands can write any amount, so they must not be in the part that cannot stage.
         let is_first_alone = deferral.stage.is_none() && self.handler.is_some() && self.records_size.is_some();
         let chunk = if is_first_alone { &chunk[..chunk.len().min(1)] } else { chunk };
-        let budget = Budget::new(self.budget_bytes, self.records_size.as_ref().map(|size| lock(size).record_len_max()));
+        let mut size = self.records_size.as_ref().map(lock);
+        let record_len_max = size.as_deref().map(|size| |key: &[u8]| size.record_len_max(key));
+        let budget = Budget::new(self.budget_bytes, record_len_max.as_ref().map(|len_max| len_max as RecordLenMax<'_>));
         let mut evaluated =
             evaluate(&*self.store, before, &mut live.tables, chunk, budget, deferral, self.handler.as_deref())?;
         if let Some(mut batch) = evaluated.batch {
@@ -301,8 +303,9 @@ impl KvStateMachine {
             live.is_labelled = live.cluster.is_some();
             let changes = (&evaluated.changes[..], &evaluated.deferred[..]);
             live.retention.written(removal, changes, (kept, evaluated.book.revision), holds);
-            if let Some(size) = &self.records_size {
-                lock(size).written(before.revision, &evaluated.book, &evaluated.changes, &evaluated.deferred);
+            if let Some(size) = &mut size {
+                size.written(before.revision, &evaluated.book, &evaluated.changes, &evaluated.deferred);
+                size.note_longest_read(evaluated.longest_read);
             }
             self.restart_leases(&mut live.tables);
             if live.tables.settings.jump != jump_before
@@ -357,7 +360,8 @@ impl KvStateMachine {
     /// Saves the size of the records. After an error, the next start measures them.
     fn save_records_size(&self) {
         let live = write_lock(&self.applying);
-        if let Some(batch) = self.records_size.as_ref().filter(|_| !live.stale).and_then(|size| lock(size).to_batch()) {
+        let size = self.records_size.as_ref().filter(|_| !live.stale);
+        if let Some(batch) = size.and_then(|size| lock(size).to_batch(self.store.store_limits().value_bytes())) {
             let _ = self.store.write(batch);
         }
     }

@@ -33,6 +33,8 @@ pub(crate) struct Evaluated {
     pub(crate) deferred: Vec<Deferred>,
     /// Whether the batch and the changes may contain stubs.
     pub(crate) has_stubs: bool,
+    /// The length of the longest record that was read by its key.
+    pub(crate) longest_read: usize,
 }
 
 /// Evaluates as many entries of `chunk` as fit in the budget, and at least one, on top of the state that `book` and `tables`
@@ -46,7 +48,7 @@ pub(crate) fn evaluate(
     book: Bookkeeping,
     tables: &mut Tables,
     chunk: &[Entry],
-    budget: Budget,
+    budget: Budget<'_>,
     deferral: Deferral<'_>,
     handler: Option<&dyn Handler>,
 ) -> Result<Evaluated> {
@@ -75,6 +77,7 @@ pub(crate) fn evaluate(
         }
     }
     let has_stubs = overlay.has_stubs;
+    let longest_read = overlay.longest_read;
     let (mut batch, mut changes, mut deferred, mut book) = overlay.finish();
     if responses.len() < chunk.len() {
         // The watch buffer keeps this allocation, which has room for the whole chunk.
@@ -94,7 +97,7 @@ pub(crate) fn evaluate(
         }
         None => None,
     };
-    Ok(Evaluated { responses, batch, book, changes, deferred, has_stubs })
+    Ok(Evaluated { responses, batch, book, changes, deferred, has_stubs, longest_read })
 }
 
 /// What an entry asks for; or why it is refused, whatever the state.
@@ -135,7 +138,7 @@ fn check(chunk: &[Entry]) -> Result<()> {
 
 /// Decodes entries until they name as many keys as can be read at once.
 fn decode<'a>(entries: &'a [Entry], overlay: &mut Overlay<'_>) -> Result<Vec<Step<'a>>> {
-    let mut steps = Vec::with_capacity(entries.len().min(overlay.budget.keys_per_read()));
+    let mut steps = Vec::with_capacity(entries.len());
     for entry in entries {
         steps.push(decode_command(entry, overlay)?);
         if !overlay.may_reserve() {

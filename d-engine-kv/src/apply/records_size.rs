@@ -11,38 +11,48 @@ use crate::format::stub::record_len;
 use crate::history::change::Change;
 use crate::history::deferred::Deferred;
 use crate::history::size::{PAIR_OVERHEAD, SURVEY_STEP_BYTES};
+use crate::store::long_records::LongRecords;
 use crate::store::scan::Scan;
 
-/// The saved size: `version u8 = 2 | revision u64 | bytes u64 | largest u64`, little-endian. Any other version causes a survey.
+/// The saved size: `version u8 = 2 | revision u64 | bytes u64 | long records`, little-endian. Any other version causes a survey.
 const KEY: &[u8] = b"\x05size";
 const VERSION: u8 = 2;
-/// The assumed length of the records that a survey has yet to read: the default limit on values.
-const UNSURVEYED_LEN: u64 = 1 << 20;
+/// The least length that is assumed for a record that the survey has yet to read. It allows 16 keys per read, which is 16 MiB at the
+/// default limit on values.
+const UNSURVEYED_LEN_MIN: usize = 192 << 10;
 
 pub(crate) struct RecordsSize {
     /// The revision that `bytes` describes. The store can be at another one after a write whose outcome was unknown.
     revision: u64,
     bytes: u64,
-    /// The size of the largest pair that has been counted or replaced.
-    largest: u64,
+    /// Covers the same records as `bytes`.
+    long_records: LongRecords,
     /// During a survey, the last user key that `bytes` includes. It starts out empty.
     surveyed: Option<Bytes>,
+    /// The assumed length of the records after `surveyed`.
+    unsurveyed_len: usize,
 }
 
 impl RecordsSize {
     /// Resumes from the saved size if it is readable and describes this state.
     pub(crate) fn open(view: &dyn KvView, book: &Bookkeeping) -> Self {
         let decode = |saved: Bytes| {
-            let (bytes, largest) = saved.strip_prefix(&header(book.revision)[..])?.split_first_chunk()?;
-            let largest = u64::from_le_bytes(largest.try_into().ok()?);
-            Some(Self { revision: book.revision, bytes: u64::from_le_bytes(*bytes), largest, surveyed: None })
+            let (bytes, rest) = saved.strip_prefix(&header(book.revision)[..])?.split_first_chunk()?;
+            let long_records = LongRecords::decode(rest)?;
+            Some(Self { bytes: u64::from_le_bytes(*bytes), long_records, surveyed: None, ..Self::unknown(book) })
         };
         view.get(KEY).ok().flatten().and_then(decode).unwrap_or_else(|| Self::unknown(book))
     }
 
     /// Starts a survey, unless the store has no records.
     pub(crate) fn unknown(book: &Bookkeeping) -> Self {
-        Self { revision: book.revision, bytes: 0, largest: 0, surveyed: (book.keys > 0).then(Bytes::new) }
+        Self {
+            revision: book.revision,
+            bytes: 0,
+            long_records: LongRecords::default(),
+            surveyed: (book.keys > 0).then(Bytes::new),
+            unsurveyed_len: UNSURVEYED_LEN_MIN,
+        }
     }
 
     /// The size, or `None` during a survey.
@@ -50,30 +60,42 @@ impl RecordsSize {
         self.surveyed.is_none().then_some(self.bytes)
     }
 
-    /// An upper bound on the length of a record. During a survey, it is an estimate.
-    pub(crate) fn record_len_max(&self) -> usize {
-        self.largest.max(if self.surveyed.is_some() { UNSURVEYED_LEN } else { 0 }) as usize
+    /// An upper bound on the length of a user key's record, or an estimate if the survey has yet to reach it.
+    pub(crate) fn record_len_max(&self, key: &[u8]) -> usize {
+        match &self.surveyed {
+            Some(last) if *key > last[..] => self.unsurveyed_len,
+            _ => self.long_records.len_max(key),
+        }
+    }
+
+    /// Adjusts the estimate to the longest record that a part has read. Otherwise each part of a run of large values would read more
+    /// of them than it can apply.
+    pub(crate) fn note_longest_read(&mut self, len: usize) {
+        self.unsurveyed_len = len.max(UNSURVEYED_LEN_MIN);
     }
 
     /// Counts a chunk that has taken the store from the revision `before` to the state `book`.
     pub(crate) fn written(&mut self, before: u64, book: &Bookkeeping, changes: &[Change], deferred: &[Deferred]) {
         let is_counted = |key: &[u8]| self.surveyed.as_ref().is_none_or(|last| *key <= last[..]);
-        let mut deletions = deferred.iter().filter(|deletion| is_counted(&deletion.removal.first));
+        let deletions = deferred.iter().filter(|deletion| is_counted(&deletion.removal.first));
         let (mut added, mut removed) = (0, deletions.clone().map(Deferred::deleted_bytes).sum::<u64>());
         // A large deletion knows only its total, so the survey starts again if it has counted a part.
-        if before != self.revision || deletions.any(|deletion| !is_counted(&deletion.removal.last)) {
+        if before != self.revision || deletions.clone().any(|deletion| !is_counted(&deletion.removal.last)) {
             *self = Self::unknown(book);
             return;
         }
-        for Change { key, record, prev, .. } in changes {
-            let new = record.as_ref().map_or(0, |record| pair_bytes(key, record));
-            let old = prev.as_ref().map_or(0, |prev| pair_bytes(key, prev));
-            self.largest = self.largest.max(new).max(old);
-            if is_counted(&key[1..]) {
-                added += new;
-                removed += old;
+        for Change { key, record, prev, .. } in changes.iter().filter(|change| is_counted(&change.key[1..])) {
+            if let Some(prev) = prev {
+                removed += pair_bytes(key, prev);
+                self.long_records.remove(&key[1..], record_len(prev));
+            }
+            if let Some(record) = record {
+                added += pair_bytes(key, record);
+                self.long_records.add(&key[1..], record_len(record));
             }
         }
+        // Last, because they may have deleted records that the changes added.
+        deletions.for_each(|deletion| self.long_records.remove_all(&deletion.long_records));
         (self.revision, self.bytes) = (book.revision, (self.bytes + added).saturating_sub(removed));
     }
 
@@ -86,9 +108,10 @@ impl RecordsSize {
         let rest = StoreRange::of_keys(&[&last[..], &[0]].concat(), None);
         let (mut scan, mut read) = (Scan::new(view, rest, Direction::Forward, usize::MAX), 0);
         self.surveyed = loop {
+            // If this fails, the step's long records are counted again, which leaves the bounds valid.
             let Some((key, record)) = scan.next_pair()? else { break None };
             read += pair_bytes(&key, &record);
-            self.largest = self.largest.max(pair_bytes(&key, &record));
+            self.long_records.add(&key[1..], record.len());
             if read >= SURVEY_STEP_BYTES && scan.must_fetch() {
                 break Some(user_key(&key));
             }
@@ -97,11 +120,17 @@ impl RecordsSize {
         Ok(())
     }
 
-    /// The write that saves the size, unless it is unknown or a survey would take only one step.
-    pub(crate) fn to_batch(&self) -> Option<WriteBatch> {
+    /// The write that saves the size, unless it is unknown, a survey would take only one step, or it exceeds `value_len_max`.
+    pub(crate) fn to_batch(&self, value_len_max: usize) -> Option<WriteBatch> {
         let bytes = self.bytes().filter(|bytes| *bytes > SURVEY_STEP_BYTES)?;
+        let mut saved = header(self.revision);
+        saved.extend(bytes.to_le_bytes());
+        self.long_records.encode(&mut saved);
+        if saved.len() > value_len_max {
+            return None;
+        }
         let mut batch = WriteBatch::new();
-        batch.put(KEY, [&header(self.revision)[..], &bytes.to_le_bytes(), &self.largest.to_le_bytes()].concat());
+        batch.put(KEY, saved);
         Some(batch)
     }
 }
@@ -125,17 +154,18 @@ mod tests {
     #[test]
     fn a_saved_size_of_version_2_is_used_only_at_its_revision() {
         let (store, mut golden) = (MemKvStore::new(), WriteBatch::new());
-        golden.put(&b"\x05size"[..], &b"\x02\x07\0\0\0\0\0\0\0\0\0\0\x01\0\0\0\0\x63\0\0\0\0\0\0\0"[..]);
+        golden.put(&b"\x05size"[..], &b"\x02\x07\0\0\0\0\0\0\0\0\0\0\x01\0\0\0\0\x43\xbe\x01\0\0\0\0\0\x10\0"[..]);
         store.write(golden.clone()).unwrap();
         let open =
             |revision| RecordsSize::open(&Present(&store), &Bookkeeping { revision, keys: 1, ..Default::default() });
         assert_eq!([open(7).bytes(), open(8).bytes()], [Some(1 << 24), None]);
-        assert_eq!(open(7).to_batch(), Some(golden));
-        assert_eq!([open(7).record_len_max(), open(8).record_len_max()], [99, 1 << 20]);
+        assert_eq!(open(7).to_batch(usize::MAX), Some(golden));
+        assert_eq!([b"a", b"b"].map(|key| open(7).record_len_max(key)), [1 << 20, 2 << 10]);
+        assert_eq!(open(8).record_len_max(b"b"), UNSURVEYED_LEN_MIN);
 
         let mut version_1 = WriteBatch::new();
         version_1.put(KEY, &b"\x01\x07\0\0\0\0\0\0\0\0\0\0\x01\0\0\0\0"[..]);
         store.write(version_1).unwrap();
-        assert_eq!(open(7).bytes(), None, "it lacks the largest pair");
+        assert_eq!(open(7).bytes(), None, "it lacks the long records");
     }
 }

@@ -8,17 +8,20 @@ pub(crate) const BUDGET_BYTES: usize = 12 << 20;
 /// The approximate size of a key's slot, change and batch operations.
 const KEY_OVERHEAD_BYTES: usize = 256;
 
+/// Returns the length that the stored record of a user key may have.
+pub(crate) type RecordLenMax<'a> = &'a dyn Fn(&[u8]) -> usize;
+
 /// Counts the records and responses that one part holds.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Budget {
+#[derive(Clone, Copy)]
+pub(crate) struct Budget<'a> {
     bytes_max: usize,
     held: usize,
-    /// The length of the longest stored record. `None` if the store is in memory, where reading a long record does not copy it.
-    record_len_max: Option<usize>,
+    /// `None` if the store is in memory, where reading a long record does not copy it.
+    record_len_max: Option<RecordLenMax<'a>>,
 }
 
-impl Budget {
-    pub(crate) fn new(bytes_max: usize, record_len_max: Option<usize>) -> Self {
+impl<'a> Budget<'a> {
+    pub(crate) fn new(bytes_max: usize, record_len_max: Option<RecordLenMax<'a>>) -> Self {
         Self { bytes_max, held: 0, record_len_max }
     }
 
@@ -31,9 +34,14 @@ impl Budget {
         self.record_len_max.map_or(0, |_| KEY_OVERHEAD_BYTES + 2 * key.len() + len)
     }
 
-    /// How many records one call may read from the store, whichever they are.
-    pub(crate) fn keys_per_read(&self) -> usize {
-        self.record_len_max.map_or(usize::MAX, |len| (self.bytes_max / 3 / (len + KEY_OVERHEAD_BYTES)).max(1))
+    /// The most that reading the record of a user key may cost.
+    pub(crate) fn read_cost_max(&self, key: &[u8]) -> usize {
+        self.record_len_max.map_or(0, |len_max| self.cost_of_read(key, len_max(key)))
+    }
+
+    /// Whether a call to the store whose records may cost this much has room for another key.
+    pub(crate) fn may_extend_read(&self, cost: usize) -> bool {
+        cost <= self.bytes_max / 4
     }
 
     /// Whether the part has room for another such call.

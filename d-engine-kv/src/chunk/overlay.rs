@@ -63,6 +63,10 @@ pub(crate) struct Overlay<'a> {
     slots: Vec<Slot>,
     /// How many of the last slots are reserved, but not loaded yet.
     reserved: usize,
+    /// The most that loading them may cost.
+    reserved_cost: usize,
+    /// The length of the longest record that has been read into a slot.
+    pub(crate) longest_read: usize,
     places: Places,
     /// Where keys are made that live as long as the chunk.
     short_lived: StoreKeys,
@@ -70,7 +74,7 @@ pub(crate) struct Overlay<'a> {
     /// The changed slots whose record has a lease, by lease.
     leased: HashMap<u64, BTreeSet<usize>>,
     pub(crate) book: Bookkeeping,
-    pub(crate) budget: Budget,
+    pub(crate) budget: Budget<'a>,
     pub(crate) has_stubs: bool,
     /// Whether the present command has changed something, and the revision with it.
     counted: bool,
@@ -125,7 +129,7 @@ impl<'a> Overlay<'a> {
         store: &'a dyn KvStore,
         book: Bookkeeping,
         entries: usize,
-        budget: Budget,
+        budget: Budget<'a>,
         deferral: Deferral<'a>,
     ) -> Self {
         Self {
@@ -133,6 +137,8 @@ impl<'a> Overlay<'a> {
             keys: Vec::with_capacity(entries),
             slots: Vec::with_capacity(entries),
             reserved: 0,
+            reserved_cost: 0,
+            longest_read: 0,
             places: Places { table: HashTable::with_capacity(entries), hasher: DefaultHashBuilder::default() },
             short_lived: StoreKeys::new(entries),
             records: RecordBuffer::default(),
@@ -152,7 +158,7 @@ impl<'a> Overlay<'a> {
 
     /// Whether the next [`load`](Overlay::load) can read another key within the budget.
     pub(crate) fn may_reserve(&self) -> bool {
-        self.reserved < self.budget.keys_per_read()
+        self.budget.may_extend_read(self.reserved_cost)
     }
 
     /// Makes a place for a user's key, to be filled by [`load`](Overlay::load).
@@ -163,6 +169,7 @@ impl<'a> Overlay<'a> {
         self.keys.push(self.short_lived.make(user_key));
         self.slots.push(Slot::default());
         self.reserved += 1;
+        self.reserved_cost += self.budget.read_cost_max(user_key);
         self.slots.len() - 1
     }
 
@@ -194,6 +201,7 @@ impl<'a> Overlay<'a> {
     /// Reads the places that were reserved since the last call.
     pub(crate) fn load(&mut self) -> Result<()> {
         let asked = std::mem::take(&mut self.reserved);
+        self.reserved_cost = 0;
         if asked == 0 {
             return Ok(());
         }
@@ -212,6 +220,7 @@ impl<'a> Overlay<'a> {
     fn fill(&mut self, place: usize, now: Option<Record>) {
         let len = now.as_ref().map_or(0, |record| record.bytes().len());
         self.budget.spend(self.budget.cost_of_read(&self.keys[place], len));
+        self.longest_read = self.longest_read.max(len);
         let stored_lease = now.as_ref().map_or(0, |record| record.lease);
         self.slots[place] = Slot { stored: now.is_some(), now, stored_lease, changed: false };
         self.apply_deferred(place, 0);
@@ -600,14 +609,14 @@ fn resolve(store: &dyn KvStore, key: &[u8], record: Record) -> Result<Record> {
 }
 
 /// The records that have been read for a direct deletion.
-struct Candidates {
+struct Candidates<'a> {
     records: Vec<(Bytes, Record)>,
     cost: usize,
-    budget: Budget,
+    budget: Budget<'a>,
 }
 
-impl Candidates {
-    fn new(budget: Budget) -> Self {
+impl<'a> Candidates<'a> {
+    fn new(budget: Budget<'a>) -> Self {
         Self { records: Vec::new(), cost: 0, budget }
     }
 

@@ -9,6 +9,7 @@ use crate::format::layout::{StoreKeys, revision_key, version_key, version_stem};
 use crate::format::record::Record;
 use crate::history::change::{Change, Omission, Room};
 use crate::history::size;
+use crate::store::long_records::LongRecords;
 use crate::store::removal::Removal;
 
 /// One large deletion of a chunk.
@@ -19,6 +20,7 @@ pub(crate) struct Deferred {
     /// The total length of the keys, and of their records.
     key_bytes: u64,
     record_bytes: u64,
+    pub(crate) long_records: LongRecords,
     last_key: Vec<u8>,
     /// Deleted records that the chunk's own batch removes, because other commands of the chunk name their keys.
     pub(crate) touched: Vec<(Bytes, Record)>,
@@ -45,6 +47,7 @@ impl Deferred {
             count: 0,
             key_bytes: 0,
             record_bytes: 0,
+            long_records: LongRecords::default(),
             last_key: Vec::new(),
             touched: Vec::new(),
             at,
@@ -66,6 +69,7 @@ impl Deferred {
         self.count += 1;
         self.key_bytes += key.len() as u64;
         self.record_bytes += record_len as u64;
+        self.long_records.add(key, record_len);
         if self.removal.keeps_history {
             if self.keys.capacity() - self.keys.len() < 4 + key.len() {
                 // Doubling would reserve up to twice the memory, at the moment when it is scarcest.

@@ -1,6 +1,7 @@
 //! Wrappers that make every store look the same to the state machine, and scans over a store.
 
 pub(crate) mod deferred_delete;
+pub(crate) mod long_records;
 pub(crate) mod overflow;
 pub(crate) mod removal;
 pub(crate) mod retry;

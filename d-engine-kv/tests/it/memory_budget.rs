@@ -72,6 +72,46 @@ fn no_entry_or_chunk_holds_all_the_values_that_it_touches() {
 }
 
 #[test]
+fn large_values_do_not_split_the_reads_of_other_keys() {
+    let store = MeteredStore::default();
+    let reads = |machine: &KvStateMachine, prefix: &str| {
+        store.batched_reads.store(0, SeqCst);
+        run(machine, &(0..1_000).map(|number| put(&format!("{prefix}{number}"), "")).collect::<Vec<_>>());
+        store.batched_reads.load(SeqCst)
+    };
+    let machine = machine_on(store.clone());
+    put_large(&machine, 12);
+    assert_eq!(reads(&machine, "small"), 1);
+
+    let crashed = machine_on(store.clone());
+    assert_eq!(reads(&crashed, "small"), 1_000_usize.div_ceil(16), "the lengths are unknown");
+    (0..20).for_each(|_| crashed.leadership(false, Duration::ZERO));
+    assert_eq!(reads(&crashed, "small"), 1, "the survey has found them");
+
+    crashed.flush().unwrap();
+    let restarted = machine_on(store.clone());
+    assert_eq!(reads(&restarted, "small"), 1);
+    assert_eq!(reads(&restarted, "large"), 5, "three large values at a time, and then the other keys");
+    assert_eq!(reads(&restarted, "large"), 1, "they have been overwritten");
+
+    put_large(&restarted, 12);
+    run(&restarted, &[KvCommand::DeleteRange(KvDelete::new(KeySpan::prefix("large"), false))]);
+    restarted.flush().unwrap();
+    assert_eq!(reads(&restarted, "large"), 1, "they have been deleted");
+}
+
+#[test]
+fn a_replay_before_the_survey_reads_few_large_values_at_a_time() {
+    let store = MeteredStore::default();
+    put_large(&machine_on(store.clone()), 40);
+    let crashed = small_machine(&store).with_apply_budget(12 << 20);
+    store.batched_reads.store(0, SeqCst);
+    run(&crashed, &(0..40).map(|number| delete(&format!("large{number}"))).collect::<Vec<_>>());
+    assert!(store.meter.peak.load(SeqCst) < 17 << 20, "{:?}", store.meter.peak);
+    assert_eq!(store.batched_reads.load(SeqCst), 1 + 39 / 3, "only the first read is too large");
+}
+
+#[test]
 fn plain_puts_of_new_keys_are_one_part_whatever_their_size() {
     let chunk = entries(1, &[put("a", &"1".repeat(2 << 20)), put("b", "")]);
     assert_eq!(small_machine(&MeteredStore::default()).apply_part(&chunk).unwrap().unwrap().len(), 2);
@@ -201,6 +241,10 @@ fn txn(operations: impl IntoIterator<Item = KvOp>) -> KvCommand {
     KvCommand::Txn(KvTxn::new(Vec::new(), operations.into_iter().collect(), Vec::new()))
 }
 
+fn put_large(machine: &KvStateMachine, keys: usize) {
+    (0..keys).for_each(|number| run(machine, &[put(&format!("large{number}"), &"1".repeat(1 << 20))]));
+}
+
 fn small_machine(store: &MeteredStore) -> KvStateMachine {
     machine_on(store.clone()).with_apply_budget(1 << 20).with_watch_history(1 << 16)
 }
@@ -218,6 +262,7 @@ struct MeteredStore {
     meter: Arc<Meter>,
     /// Counts down to the write that fails.
     failing_write: Arc<AtomicUsize>,
+    batched_reads: Arc<AtomicUsize>,
 }
 
 impl KvStore for MeteredStore {
@@ -237,6 +282,11 @@ impl KvStore for MeteredStore {
         direction: Direction,
     ) -> Result<Vec<(Bytes, Bytes)>> {
         Ok(self.meter.lend_page(self.inner.scan(range, limit, direction)?, bytes))
+    }
+
+    fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
+        self.batched_reads.fetch_add(1, SeqCst);
+        Ok(self.inner.get_many(keys)?.into_iter().map(|value| Some(self.meter.lend(value?))).collect())
     }
 
     fn write(&self, mut batch: WriteBatch) -> Result<()> {
