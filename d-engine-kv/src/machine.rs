@@ -259,7 +259,7 @@ impl KvStateMachine {
         // Cleared once the batch is written, so it stays set if anything below fails or panics.
         live.stale = true;
         let (before, jump_before) = (self.book.now(), live.tables.settings.jump);
-        let room = |has_history| self.watches.room(has_history);
+        let room = |has_history| self.watches.room(has_history, self.records_size.is_some());
         let stage: Stage<'_> = &|value| self.store.stage(value);
         let deferral = Deferral {
             direct_keys_max: self.store.direct_keys_max(),

@@ -129,8 +129,8 @@ impl Watches {
     }
 
     /// See [`History::room`].
-    pub(crate) fn room(&self, is_stored: bool) -> Room {
-        self.shared.lock().history.room(is_stored)
+    pub(crate) fn room(&self, is_stored: bool, is_on_disk: bool) -> Room {
+        self.shared.lock().history.room(is_stored, is_on_disk)
     }
 
     /// Resets the history after the state was replaced by one at `revision`.

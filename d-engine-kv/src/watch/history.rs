@@ -221,11 +221,17 @@ impl History {
         self.trim();
     }
 
-    /// How much of a large deletion is worth collecting. `is_stored` means that watchers can read it from the store instead.
-    pub(crate) fn room(&self, is_stored: bool) -> Room {
-        // The most that one revision can take up: see `drop_from_first_block`.
-        let factor = WANTED_FACTOR + if self.wanted.changes == u64::MAX { 1 } else { WANTED_FACTOR };
-        let without_prevs = if is_stored { self.bytes_max } else { self.bytes_max.saturating_mul(factor) };
+    /// How much of a large revision is worth collecting. `is_stored` means that watchers can read it from the store instead.
+    /// `is_on_disk` means that the node's memory is not sized for its data, so only an active watcher justifies exceeding the limit.
+    pub(crate) fn room(&self, is_stored: bool, is_on_disk: bool) -> Room {
+        let is_watched = self.wanted.changes != u64::MAX;
+        let factor = if is_stored || is_on_disk && !is_watched {
+            1
+        } else {
+            // The most that one revision can take up: see `drop_from_first_block`.
+            WANTED_FACTOR + if is_watched { WANTED_FACTOR } else { 1 }
+        };
+        let without_prevs = self.bytes_max.saturating_mul(factor);
         Room { with_prevs: if self.wanted.prevs == u64::MAX { self.bytes_max } else { without_prevs }, without_prevs }
     }
 

@@ -187,6 +187,19 @@ fn without_history_an_entry_beyond_the_buffer_cancels_only_the_watches_of_its_ke
     assert_eq!(quiet.changes(1)[0].0, revision + 1);
 }
 
+#[test]
+fn without_history_the_events_of_an_entry_exceed_the_buffer_only_for_an_active_watcher() {
+    let machine = machine_on(MeteredStore::default()).with_apply_budget(0).with_watch_history(6_000);
+    run(&machine, &[put("a", &"1".repeat(9_000)), put("c", &"2".repeat(9_000))]);
+    let rewrite = [txn(["a", "c"].map(KvPut::keep_value).map(KvOp::Put))];
+    run(&machine, &rewrite);
+    assert_eq!(watch(&machine, &from(KeySpan::ALL, 3)).end(), WatchEnd::Compacted { first_revision: 4 });
+    let active = watch(&machine, &from(KeySpan::ALL, 0));
+    active.created();
+    run(&machine, &rewrite);
+    assert_eq!(active.changes(2)[1].0, 4);
+}
+
 proptest! {
     #[test]
     fn no_budget_and_no_failed_write_changes_a_result_or_splits_an_entry(
