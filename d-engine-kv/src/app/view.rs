@@ -266,9 +266,7 @@ pub(super) fn is_row_key(key: &[u8]) -> bool {
 /// For commands. Within its budget, the overlay keeps each record, so a chunk reads it only once.
 impl Rows for RefCell<&mut Overlay<'_>> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        let mut overlay = self.borrow_mut();
-        let place = overlay.place(key)?;
-        overlay.value(place)
+        self.borrow_mut().read(key)
     }
 
     fn scan(&self, start: &[u8], end: &[u8], direction: Direction, limit: usize) -> Result<Vec<(Bytes, Bytes)>> {

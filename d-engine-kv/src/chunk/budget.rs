@@ -54,9 +54,13 @@ impl<'a> Budget<'a> {
         self.held > self.bytes_max / 3 * 2
     }
 
+    pub(crate) fn is_spent(&self) -> bool {
+        self.held > self.bytes_max
+    }
+
     /// Whether a value of `len` bytes must stay out of memory. A stub would save little for a short one.
     pub(crate) fn excludes(&self, len: usize) -> bool {
-        self.held > self.bytes_max && self.record_len_max.is_some() && len > self.bytes_max >> 16
+        self.is_spent() && self.record_len_max.is_some() && len > self.bytes_max >> 16
     }
 
     /// The cost above which a deletion of several keys is deferred. Every read checks the pending deletions, so small ones are

@@ -12,7 +12,7 @@ use hashbrown::hash_table::Entry;
 use hashbrown::{DefaultHashBuilder, HashTable};
 
 use crate::chunk::budget::Budget;
-use crate::format::layout::{Bookkeeping, StoreKeys, StoreRange, leased_key, user_key};
+use crate::format::layout::{Bookkeeping, StoreKeys, StoreRange, leased_key, user_key, with_store_key};
 use crate::format::record::Record;
 use crate::format::record_buffer::RecordBuffer;
 use crate::format::stub::{Stub, ValueRef, is_stub};
@@ -259,6 +259,18 @@ impl<'a> Overlay<'a> {
     /// The value there.
     pub(crate) fn value(&self, place: usize) -> Result<Option<Bytes>> {
         Ok(self.whole(place)?.map(|record| record.into_owned().into_value()))
+    }
+
+    /// The value of a user's key. Once the budget is spent, a key that is only read gets no place.
+    pub(crate) fn read(&mut self, user_key: &[u8]) -> Result<Option<Bytes>> {
+        if !self.budget.is_spent() || self.places.find(&self.keys, user_key).is_some() {
+            let place = self.place(user_key)?;
+            return self.value(place);
+        }
+        let stored = with_store_key(user_key, |key| self.store.get(key))?.map(Record::decode).transpose()?;
+        let is_kept =
+            |record: &Record| !self.deferred.iter().any(|deletion| deletion.removal.matches(user_key, record));
+        Ok(stored.filter(is_kept).map(Record::into_value))
     }
 
     /// The user's key there.
@@ -740,6 +752,20 @@ mod tests {
         let (batch, changes, ..) = overlay.finish();
         store.write(batch).unwrap();
         changes
+    }
+
+    #[test]
+    fn keys_that_are_only_read_stay_within_the_budget() {
+        let store = MemKvStore::new();
+        changes(&store, 20);
+        let deferral =
+            Deferral { direct_keys_max: None, room: &|_| Room { with_prevs: 0, without_prevs: 0 }, stage: None };
+        let book = Bookkeeping { revision: 200, keys: 20, ..Bookkeeping::default() };
+        let mut overlay = Overlay::new(&store, book, 1, Budget::new(1_000, Some(&|_| 0)), deferral);
+        assert!((0..20).all(|key| overlay.read(&[key]).unwrap().unwrap()[..] == [7; 200]));
+        assert_eq!(overlay.slots.len(), 3);
+        overlay.delete_many(Many::InRange(StoreRange::users()), &mut Leases::default(), false, None).unwrap();
+        assert!((0..20).all(|key| overlay.read(&[key]).unwrap().is_none()));
     }
 
     #[test]
