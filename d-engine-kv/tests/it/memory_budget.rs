@@ -200,6 +200,37 @@ fn without_history_the_events_of_an_entry_exceed_the_buffer_only_for_an_active_w
     assert_eq!(active.changes(2)[1].0, 4);
 }
 
+#[test]
+fn a_crash_at_any_write_of_a_staged_entry_leaves_all_of_it_or_nothing() {
+    for first in [put("other", ""), HISTORY] {
+        let setup: Vec<_> = (0..20).map(|number| put(&key(number), &key(number).repeat(50))).chain([first]).collect();
+        let rewrite = entries(22, &[txn((0..20).map(key).map(KvPut::keep_value).map(KvOp::Put))]);
+        let reference = machine();
+        run(&reference, &setup);
+        let before = digest(&reference);
+        apply(&reference, rewrite.clone()).unwrap();
+        let after = digest(&reference);
+        for failing_write in 1.. {
+            let store = MeteredStore::default();
+            let open = || machine_on(store.clone()).with_apply_budget(0);
+            let crashing = open();
+            run(&crashing, &setup);
+            store.failing_write.store(failing_write, SeqCst);
+            let is_applied = apply(&crashing, rewrite.clone()).is_ok();
+            if is_applied && crashing.flush().is_ok() {
+                assert!(failing_write > 20, "the values are staged");
+                break;
+            }
+            let restarted = open();
+            assert_eq!(&digest(&restarted), if is_applied { &after } else { &before }, "write {failing_write}");
+            apply(&restarted, rewrite.clone()).unwrap();
+            restarted.flush().unwrap();
+            assert_eq!(digest(&machine_on(store.inner.clone())), after, "write {failing_write}");
+            assert_eq!(store.inner.scan(KeyRange::from(b"\x05st"), 1, Direction::Forward).unwrap(), []);
+        }
+    }
+}
+
 proptest! {
     #[test]
     fn no_budget_and_no_failed_write_changes_a_result_or_splits_an_entry(
