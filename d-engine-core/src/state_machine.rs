@@ -391,11 +391,11 @@ pub trait StateMachine: Send + Sync + 'static {
         self.wrapped()?.app_runtime()
     }
 
-    /// Like `apply`, but applies only as many leading entries as fit in memory with their responses, and at least one. Returns `None`
-    /// without an effect if the caller must use `apply`. It is not forwarded, because it would bypass a wrapper.
+    /// Returns `self` if it is the `d_engine_kv::KvStateMachine`. The node calls that type's own methods through this handle, so
+    /// they need no place in this trait. It is not forwarded, because those calls would bypass a wrapper.
     #[doc(hidden)]
-    fn apply_part(&self, _chunk: &[Entry]) -> Result<Option<Vec<ApplyResult>>, Error> {
-        Ok(None)
+    fn built_in(&self) -> Option<&dyn std::any::Any> {
+        None
     }
 
     /// Sets the result of `last_applied`. The node calls this after each `apply` that has not advanced it.

@@ -247,9 +247,10 @@ impl KvStateMachine {
         self
     }
 
-    /// Applies the first part of the chunk, and returns one result per entry of that part. The response to an already applied
-    /// entry is empty.
-    fn apply_now(&self, chunk: &[Entry]) -> Result<Vec<ApplyResult>> {
+    /// Applies as many leading entries as fit in memory with their responses, and at least one, and returns their results. The
+    /// response to an already applied entry is empty.
+    #[doc(hidden)]
+    pub fn apply_part(&self, chunk: &[Entry]) -> Result<Vec<ApplyResult>> {
         let mut live = write_lock(&self.applying);
         self.store.settle()?;
         if live.stale {
@@ -583,22 +584,22 @@ impl StateMachine for KvStateMachine {
     }
 
     async fn apply_chunk(&self, chunk: Vec<Entry>) -> Result<(), Error> {
-        let mut applied = self.apply_now(&chunk)?.len();
+        let mut applied = self.apply_part(&chunk)?.len();
         while applied < chunk.len() {
-            applied += self.apply_now(&chunk[applied..])?.len();
+            applied += self.apply_part(&chunk[applied..])?.len();
         }
         Ok(())
     }
 
     async fn apply(&self, chunk: Vec<Entry>) -> Result<Vec<ApplyResult>, Error> {
-        let mut results = self.apply_now(&chunk)?;
+        let mut results = self.apply_part(&chunk)?;
         for earlier in std::mem::take(&mut *lock(&self.unreported)) {
             if let Ok(place) = results.binary_search_by_key(&earlier.index, |result| result.index) {
                 results[place] = earlier;
             }
         }
         while results.len() < chunk.len() {
-            match self.apply_now(&chunk[results.len()..]) {
+            match self.apply_part(&chunk[results.len()..]) {
                 Ok(part) => results.extend(part),
                 Err(error) => {
                     *lock(&self.unreported) = results;
@@ -609,8 +610,8 @@ impl StateMachine for KvStateMachine {
         Ok(results)
     }
 
-    fn apply_part(&self, chunk: &[Entry]) -> Result<Option<Vec<ApplyResult>>, Error> {
-        self.apply_now(chunk).map(Some)
+    fn built_in(&self) -> Option<&dyn Any> {
+        Some(self)
     }
 
     fn never_waits(&self) -> bool {

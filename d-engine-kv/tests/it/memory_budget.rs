@@ -61,7 +61,7 @@ fn no_entry_or_chunk_holds_all_the_values_that_it_touches() {
         );
         let mut rest = entries(machine.last_applied().index + 1, &chunk);
         while !rest.is_empty() {
-            let results = machine.apply_part(&rest).unwrap().unwrap();
+            let results = machine.apply_part(&rest).unwrap();
             store.meter.note(results.iter().map(|result| result.response.len()).sum());
             rest.drain(..results.len());
         }
@@ -114,7 +114,7 @@ fn a_replay_before_the_survey_reads_few_large_values_at_a_time() {
 #[test]
 fn plain_puts_of_new_keys_are_one_part_whatever_their_size() {
     let chunk = entries(1, &[put("a", &"1".repeat(2 << 20)), put("b", "")]);
-    assert_eq!(small_machine(&MeteredStore::default()).apply_part(&chunk).unwrap().unwrap().len(), 2);
+    assert_eq!(small_machine(&MeteredStore::default()).apply_part(&chunk).unwrap().len(), 2);
 }
 
 #[test]

@@ -10,6 +10,7 @@ use d_engine_core::{ApplyResult, Entry, EntryKind, Error, LogId, Severity};
 use super::Applier;
 use super::job::{ApplyJob, is_over};
 use super::last_applied::{advance, lags};
+use super::machine::built_in;
 use super::mark::Mark;
 use super::waiters::{Decided, not_leader};
 use crate::damage::{is_damage, read_patiently};
@@ -203,8 +204,9 @@ impl Applier {
     /// immediately, because the responses to a whole chunk may not fit in memory.
     fn apply_in_parts(&mut self, chunk: &mut Chunk, mut commands: &[Entry]) -> Result<Option<Vec<ApplyResult>>, Error> {
         loop {
+            let Some(machine) = built_in(&*self.machine) else { return Ok(None) };
             let within = self.runtime.enter();
-            let Some(results) = self.machine.apply_part(commands)? else { return Ok(None) };
+            let results = machine.apply_part(commands)?;
             drop(within);
             commands = &commands[results.len()..];
             let Some(next) = commands.first() else { return Ok(Some(results)) };

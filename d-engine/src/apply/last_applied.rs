@@ -4,6 +4,8 @@ use std::sync::Once;
 
 use d_engine_core::{Entry, Error, LogId, StateMachine};
 
+use super::machine::built_in;
+
 /// Applies commands outside a running node. Blocks.
 pub(crate) async fn apply_and_advance(machine: &dyn StateMachine, commands: Vec<Entry>) -> Result<(), Error> {
     let Some(last) = commands.last().map(Entry::id) else { return Ok(()) };
@@ -14,7 +16,8 @@ pub(crate) async fn apply_and_advance(machine: &dyn StateMachine, commands: Vec<
 /// Applies commands whose responses nobody needs, if possible without holding all of them in memory.
 pub(crate) async fn apply_unanswered(machine: &dyn StateMachine, mut commands: Vec<Entry>) -> Result<(), Error> {
     while !commands.is_empty() {
-        let Some(results) = machine.apply_part(&commands)? else { return machine.apply(commands).await.map(drop) };
+        let Some(machine) = built_in(machine) else { return machine.apply(commands).await.map(drop) };
+        let results = machine.apply_part(&commands)?;
         commands.drain(..results.len());
     }
     Ok(())

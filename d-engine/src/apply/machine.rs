@@ -10,6 +10,7 @@ use std::sync::{Arc, RwLock};
 use d_engine_api::{ReadMode, revision_query};
 use d_engine_core::sync::{read_lock, write_lock};
 use d_engine_core::{KvAnswer, StateMachine};
+use d_engine_kv::KvStateMachine;
 use d_engine_kv::app::Runtime;
 
 use crate::util::threads::catch;
@@ -89,6 +90,11 @@ pub(crate) fn probe(machine: &dyn StateMachine) -> Option<bool> {
     }
 }
 
+/// Returns the built-in state machine, unless it is wrapped.
+pub(super) fn built_in(machine: &dyn StateMachine) -> Option<&KvStateMachine> {
+    machine.built_in()?.downcast_ref()
+}
+
 /// Returns the built-in state machine's link to its application's code.
 pub(crate) fn app_runtime(machine: &dyn StateMachine) -> Option<Runtime> {
     machine.app_runtime()?.downcast_ref().cloned()
@@ -112,7 +118,6 @@ fn thread_number() -> usize {
 
 #[cfg(test)]
 mod tests {
-    use d_engine_kv::KvStateMachine;
     use d_engine_mem::MemKvStore;
 
     use super::*;
