@@ -54,6 +54,8 @@ const BUSY_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const SWEEPS_PER_TICK: usize = 16;
 /// Writes wait for a tick, so its background work stops after this time. That work does not change the replicated state.
 const TICK_BUDGET: Duration = Duration::from_millis(8);
+/// The default of `limits.max_value_bytes`.
+const VALUE_LEN_DEFAULT: usize = 1 << 20;
 
 /// The built-in key-value state machine. It requires exclusive use of its [`KvStore`].
 ///
@@ -93,6 +95,7 @@ pub struct KvStateMachine {
     compression: SnapshotCompression,
     tick_budget: Duration,
     budget_bytes: usize,
+    value_len_max: usize,
     /// The results of the parts that the last call of `apply` wrote before it failed.
     unreported: Mutex<Vec<ApplyResult>>,
     has_background_work: AtomicBool,
@@ -181,6 +184,7 @@ impl KvStateMachine {
             compression: SnapshotCompression::None,
             tick_budget: TICK_BUDGET,
             budget_bytes: BUDGET_BYTES,
+            value_len_max: VALUE_LEN_DEFAULT,
             unreported: Mutex::default(),
             has_background_work: AtomicBool::new(false),
             running: AtomicBool::new(false),
@@ -247,6 +251,15 @@ impl KvStateMachine {
         self
     }
 
+    /// Passes on `limits.max_value_bytes`, which decides how many records of unknown length are read at once.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_value_len_max(mut self, bytes: usize) -> Self {
+        // The stored values may predate a lower limit.
+        self.value_len_max = bytes.max(VALUE_LEN_DEFAULT);
+        self
+    }
+
     /// Applies as many leading entries as fit in memory with their responses, and at least one, and returns their results. The
     /// response to an already applied entry is empty.
     #[doc(hidden)]
@@ -272,7 +285,7 @@ impl KvStateMachine {
         let is_first_alone = deferral.stage.is_none() && self.handler.is_some() && self.records_size.is_some();
         let chunk = if is_first_alone { &chunk[..chunk.len().min(1)] } else { chunk };
         let mut size = self.records_size.as_ref().map(lock);
-        let record_len_max = size.as_deref().map(|size| |key: &[u8]| size.record_len_max(key));
+        let record_len_max = size.as_deref().map(|size| |key: &[u8]| size.record_len_max(key, self.value_len_max));
         let budget = Budget::new(self.budget_bytes, record_len_max.as_ref().map(|len_max| len_max as RecordLenMax<'_>));
         let mut evaluated =
             evaluate(&*self.store, before, &mut live.tables, chunk, budget, deferral, self.handler.as_deref())?;

@@ -17,9 +17,6 @@ use crate::store::scan::Scan;
 /// The saved size: `version u8 = 2 | revision u64 | bytes u64 | long records`, little-endian. Any other version causes a survey.
 const KEY: &[u8] = b"\x05size";
 const VERSION: u8 = 2;
-/// The least length that is assumed for a record that the survey has yet to read. It allows 16 keys per read, which is 16 MiB at the
-/// default limit on values.
-const UNSURVEYED_LEN_MIN: usize = 192 << 10;
 
 pub(crate) struct RecordsSize {
     /// The revision that `bytes` describes. The store can be at another one after a write whose outcome was unknown.
@@ -29,8 +26,8 @@ pub(crate) struct RecordsSize {
     long_records: LongRecords,
     /// During a survey, the last user key that `bytes` includes. It starts out empty.
     surveyed: Option<Bytes>,
-    /// The assumed length of the records after `surveyed`.
-    unsurveyed_len: usize,
+    /// The longest record that the last part has read.
+    longest_read: usize,
 }
 
 impl RecordsSize {
@@ -51,7 +48,7 @@ impl RecordsSize {
             bytes: 0,
             long_records: LongRecords::default(),
             surveyed: (book.keys > 0).then(Bytes::new),
-            unsurveyed_len: UNSURVEYED_LEN_MIN,
+            longest_read: 0,
         }
     }
 
@@ -61,9 +58,10 @@ impl RecordsSize {
     }
 
     /// An upper bound on the length of a user key's record, or an estimate if the survey has yet to reach it.
-    pub(crate) fn record_len_max(&self, key: &[u8]) -> usize {
+    pub(crate) fn record_len_max(&self, key: &[u8], value_len_max: usize) -> usize {
         match &self.surveyed {
-            Some(last) if *key > last[..] => self.unsurveyed_len,
+            // A read is planned to return 3 MiB. At worst, it then returns 16 MiB, which is 16 keys at the default limit on values.
+            Some(last) if *key > last[..] => self.longest_read.max(value_len_max / 16 * 3),
             _ => self.long_records.len_max(key),
         }
     }
@@ -71,7 +69,7 @@ impl RecordsSize {
     /// Adjusts the estimate to the longest record that a part has read. Otherwise each part of a run of large values would read more
     /// of them than it can apply.
     pub(crate) fn note_longest_read(&mut self, len: usize) {
-        self.unsurveyed_len = len.max(UNSURVEYED_LEN_MIN);
+        self.longest_read = len;
     }
 
     /// Counts a chunk that has taken the store from the revision `before` to the state `book`.
@@ -160,8 +158,8 @@ mod tests {
             |revision| RecordsSize::open(&Present(&store), &Bookkeeping { revision, keys: 1, ..Default::default() });
         assert_eq!([open(7).bytes(), open(8).bytes()], [Some(1 << 24), None]);
         assert_eq!(open(7).to_batch(usize::MAX), Some(golden));
-        assert_eq!([b"a", b"b"].map(|key| open(7).record_len_max(key)), [1 << 20, 2 << 10]);
-        assert_eq!(open(8).record_len_max(b"b"), UNSURVEYED_LEN_MIN);
+        assert_eq!([b"a", b"b"].map(|key| open(7).record_len_max(key, 0)), [1 << 20, 2 << 10]);
+        assert_eq!(open(8).record_len_max(b"b", 1 << 20), 192 << 10);
 
         let mut version_1 = WriteBatch::new();
         version_1.put(KEY, &b"\x01\x07\0\0\0\0\0\0\0\0\0\0\x01\0\0\0\0"[..]);

@@ -251,6 +251,7 @@ impl Parts {
             let machine = unless_panic(&kv, || KvStateMachine::from_arc(data));
             let machine = machine.map_err(StartupStep::OpeningMachine.failed())?;
             let machine = machine.with_snapshot_compression(config.snapshot.compression.into());
+            let machine = machine.with_value_len_max(config.limits.max_value_bytes);
             let machine = if backend.is_volatile { machine } else { machine.with_scratch_directory(dir) };
             self.built_in = Some(match memory.map(|memory| memory / 128) {
                 Some(bytes) if bytes < WATCH_BUFFER_BYTES => machine.with_watch_history(bytes as usize),
