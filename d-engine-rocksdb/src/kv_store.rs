@@ -4,6 +4,7 @@
 //! crash leaves the state after a prefix of the batches, and the node replays the rest from the Raft log.
 
 mod checkpoints;
+mod reserve;
 
 use std::fs;
 use std::io;
@@ -27,8 +28,6 @@ use crate::view::View;
 
 const GENERATION: &str = "GENERATION";
 const FIRST: u64 = 1;
-/// A file of the writes in memory may be this much larger than they are, in bytes.
-const FLUSH_MARGIN: u64 = 4 << 20;
 
 /// A key-value store on RocksDB, for data that may be larger than memory.
 ///
@@ -41,8 +40,8 @@ pub struct RocksKvStore {
     // Before the directory: it must be closed while the directory is locked.
     current: RwLock<Arc<Generation>>,
     options: DataOptions,
-    /// By how much a memtable exceeds the default size, for which the directory reserves space.
-    extra_reserve: usize,
+    /// The size of a full memtable.
+    write_buffer_bytes: u64,
     writer: Mutex<()>,
     /// Held during a flush, so that every caller that waits for it gets its error.
     flushing: Mutex<()>,
@@ -78,12 +77,11 @@ impl RocksKvStore {
 
     pub(crate) fn open_tuned(dir: &Path, cache_bytes: usize, given: &BackendOptions) -> Result<Self> {
         let options = options::data(cache_bytes, given)?;
-        let write_buffer = given.parse::<usize>(crate::tuning::WRITE_BUFFER_SIZE)?.unwrap_or(0);
-        let extra_reserve = write_buffer.saturating_sub(options::WRITE_BUFFER);
-        Directory::open(dir, Content::Data, |directory| Self::open_in(directory, options, extra_reserve))
+        let write_buffer_bytes = given.parse(crate::tuning::WRITE_BUFFER_SIZE)?.unwrap_or(options::WRITE_BUFFER as u64);
+        Directory::open(dir, Content::Data, |directory| Self::open_in(directory, options, write_buffer_bytes))
     }
 
-    fn open_in(directory: Directory, options: Options, extra_reserve: usize) -> Result<Self> {
+    fn open_in(directory: Directory, options: Options, write_buffer_bytes: u64) -> Result<Self> {
         let dir = directory.path();
         let is_new = directory.is_new();
         let number = if is_new { first_generation(dir)? } else { read_pointer(dir)? };
@@ -101,7 +99,7 @@ impl RocksKvStore {
         Ok(Self {
             current: RwLock::new(Arc::new(generation)),
             options: DataOptions(options),
-            extra_reserve,
+            write_buffer_bytes,
             writer: Mutex::new(()),
             flushing: Mutex::new(()),
             failures: Failures::of(directory.opened()),
@@ -180,8 +178,8 @@ impl KvStore for RocksKvStore {
                 WriteOp::Delete(key) => steps.delete(key),
             }
         }
-        self.directory.check_space(doing, steps.size_in_bytes().saturating_add(self.extra_reserve))?;
         self.directory.check_files(doing)?;
+        self.admit(generation.db(), doing, steps.size_in_bytes() as u64)?;
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         self.failures.accepted(doing, generation.db().write_opt(steps, &options))
@@ -210,9 +208,7 @@ impl KvStore for RocksKvStore {
         self.failures.check()?;
         let generation = self.current();
         let doing = "flushing the memtables";
-        let size = generation.db().property_int_value(rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES);
-        let size = self.failures.read("reading the size of the memtables", size)?.unwrap_or_default();
-        self.directory.check_free(doing, size + FLUSH_MARGIN)?;
+        self.check_room(generation.db(), doing, 0)?;
         self.directory.check_files(doing)?;
         self.failures.accepted(doing, generation.db().flush_opt(&FlushOptions::default()))?;
         generation.note_synced();
@@ -227,7 +223,10 @@ impl KvStore for RocksKvStore {
     fn reclaim_space(&self, live_bytes: u64, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
         let generation = self.current();
         let must_stop = || is_cancelled() || self.current().number() != generation.number();
-        if crate::reclaim::compact(generation.db(), &self.directory, &self.failures, live_bytes, &must_stop)? {
+        let check_room = |doing: &str, bytes| {
+            self.check_room(generation.db(), doing, bytes).and_then(|()| self.directory.check_files(doing))
+        };
+        if crate::reclaim::compact(generation.db(), &check_room, &self.failures, live_bytes, &must_stop)? {
             // RocksDB reports a failed compaction only to the next write or flush.
             self.flush()?;
         }

@@ -3,7 +3,6 @@
 use d_engine_core::Result;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB, LiveFile};
 
-use crate::directory::Directory;
 use crate::error::Failures;
 
 /// The files are compacted if they exceed twice the live data by this much.
@@ -16,7 +15,7 @@ const OUTPUT_BYTES_MAX: u64 = 4 * RANGE_BYTES as u64;
 /// Compacts all keys if that is worthwhile, and returns whether it was.
 pub(crate) fn compact(
     db: &DB,
-    directory: &Directory,
+    check_room: &dyn Fn(&str, u64) -> Result<()>,
     failures: &Failures,
     live_bytes: u64,
     must_stop: &dyn Fn() -> bool,
@@ -33,8 +32,7 @@ pub(crate) fn compact(
     options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
     for range in bounds(files).windows(2).take_while(|_| !must_stop()) {
         failures.check()?;
-        directory.check_space(doing, live_bytes.min(OUTPUT_BYTES_MAX) as usize)?;
-        directory.check_files(doing)?;
+        check_room(doing, live_bytes.min(OUTPUT_BYTES_MAX))?;
         db.compact_range_opt(range[0].as_ref(), range[1].as_ref(), &options);
     }
     Ok(true)
