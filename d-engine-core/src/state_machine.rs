@@ -339,6 +339,15 @@ pub trait StateMachine: Send + Sync + 'static {
         }
     }
 
+    /// Limits the bytes that deletions copy into the history of a key-value store on disk, in total, until this is called with
+    /// `None`. Further records stay in place, which changes no result. Must not block.
+    #[doc(hidden)]
+    fn limit_history_copies(&self, bytes: Option<u64>) {
+        if let Some(inner) = self.wrapped() {
+            inner.limit_history_copies(bytes);
+        }
+    }
+
     /// Like [`apply_snapshot_from_file`](Self::apply_snapshot_from_file), which the default calls, but the new state need not be
     /// durable. A starting node calls this if it must restore the state from its own snapshot, which it keeps.
     async fn reload_snapshot(&self, metadata: &SnapshotMetadata, path: PathBuf) -> Result<(), Error> {
@@ -472,6 +481,9 @@ pub struct KeyValueCounts {
     pub awaits_jump: bool,
     /// Whether the last call of [`StateMachine::leadership`] left background work. An idle node then calls it more often.
     pub has_background_work: bool,
+    /// Whether the disk is short of space, and the history must be compacted before more keys are deleted.
+    #[doc(hidden)]
+    pub needs_compaction: bool,
 }
 
 /// The result of applying one command, returned to the caller that proposed it.

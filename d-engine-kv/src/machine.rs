@@ -29,6 +29,7 @@ use crate::format::layout::{
 use crate::format::record::Record;
 use crate::history::clock::{AGES_NODE, HistoryClock};
 use crate::history::deferred::Deferred;
+use crate::history::in_place::defer_copies;
 use crate::history::retention::Retention;
 use crate::leases::clock::LeaseClock;
 use crate::read::bookkeeping_cache::BookkeepingCache;
@@ -52,6 +53,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const BUSY_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of deferred-deletion steps per tick.
 const SWEEPS_PER_TICK: usize = 16;
+/// While deleted records stay in place, a lease counts as at least this many keys, so that one expiry adds only a few hundred removals.
+const SHORT_LEASE_KEYS_MIN: u64 = 64;
 /// Writes wait for a tick, so its background work stops after this time. That work does not change the replicated state.
 const TICK_BUDGET: Duration = Duration::from_millis(8);
 /// The default of `limits.max_value_bytes`.
@@ -276,7 +279,7 @@ impl KvStateMachine {
         let room = |has_history| self.watches.room(has_history, self.records_size.is_some());
         let stage: Stage<'_> = &|value| self.store.stage(value);
         let deferral = Deferral {
-            direct_keys_max: self.store.direct_keys_max(),
+            direct_keys_max: self.store.direct_keys_max(live.tables.settings.history.is_some()),
             room: &room,
             // After a crash, a store with nothing but staged values would look like that of another program.
             stage: (before != Bookkeeping::default()).then_some(stage),
@@ -290,6 +293,11 @@ impl KvStateMachine {
         let mut evaluated =
             evaluate(&*self.store, before, &mut live.tables, chunk, budget, deferral, self.handler.as_deref())?;
         if let Some(mut batch) = evaluated.batch {
+            let mut removals: Vec<_> = evaluated.deferred.iter().map(|deletion| deletion.removal.clone()).collect();
+            if live.tables.settings.history.is_some() {
+                removals.extend(defer_copies(&evaluated.changes, before.revision, &self.store.shortage, &mut batch)?);
+                removals.sort_by_key(|removal| removal.revision);
+            }
             if evaluated.has_stubs {
                 let has_history = live.tables.settings.history.is_some();
                 let room = evaluated.deferred.last().map_or_else(|| room(has_history), Deferred::room_left);
@@ -304,13 +312,12 @@ impl KvStateMachine {
                 batch.put(key, value);
             }
             let (kept, holds) = (live.tables.settings.history, &self.paging.holds);
-            let removal = live.retention.plan_with_chunk(&*self.store, holds, &evaluated.changes, &mut batch)?;
+            let removal = live.retention.plan_with_chunk(&self.store, holds, &evaluated.changes, &mut batch)?;
             if kept.is_none() || evaluated.deferred.iter().any(|deletion| !deletion.removal.keeps_history) {
                 holds.interrupt();
             }
             // Publish access changes first, so that no reader or watcher sees a write made after its permission was revoked.
             live.tables.access.show_changes(&self.access);
-            let removals = evaluated.deferred.iter().map(|deletion| deletion.removal.clone()).collect();
             let written = self.book.change(|| self.store.write_removing(batch, removals).map(|()| evaluated.book));
             written.inspect_err(|_| self.show_stored_access())?;
             live.saved_history.clear();
@@ -358,7 +365,7 @@ impl KvStateMachine {
     fn measure_data(&self) -> Result<bool> {
         let Some(size) = &self.records_size else { return Ok(false) };
         let (live, mut size) = (read_lock(&self.applying), lock(size));
-        let is_settled = !live.stale && !self.store.has_pending();
+        let is_settled = !live.stale && !self.store.is_sweeping();
         if is_settled {
             size.survey(&Present(&*self.store), &self.book.now())?;
         }
@@ -380,13 +387,16 @@ impl KvStateMachine {
         }
     }
 
-    /// Runs some steps of the pending large deletions, and returns whether any work remains.
+    /// Runs some steps of the pending large deletions, and returns whether more can follow at once.
     fn sweep(&self, has_time: &dyn Fn() -> bool) -> Result<bool> {
         for _ in (0..SWEEPS_PER_TICK).take_while(|step| self.store.has_pending() && (*step == 0 || has_time())) {
-            let _only_writer = write_lock(&self.applying);
-            self.store.sweep()?;
+            let live = write_lock(&self.applying);
+            live.retention.release(&self.store, &self.paging.holds);
+            if !self.store.sweep()? {
+                break;
+            }
         }
-        Ok(self.store.has_pending())
+        Ok(self.store.is_sweeping())
     }
 
     /// Removes some compacted history, or measures some, and returns whether any work remains.
@@ -400,7 +410,7 @@ impl KvStateMachine {
         if live.stale {
             return Ok(false);
         }
-        let result = live.retention.maintain(&*self.store, &self.paging.holds, has_time);
+        let result = live.retention.maintain(&self.store, &self.paging.holds, has_time);
         self.show_counts(&live);
         result.map(|()| live.retention.has_work(&self.paging.holds))
     }
@@ -741,7 +751,7 @@ impl StateMachine for KvStateMachine {
     }
 
     fn flush(&self) -> Result<(), Error> {
-        // Released versions cannot open a store with pending deletions or staged values.
+        // Some released versions cannot open a store with pending deletions or staged values. Only a shortage leaves deletions pending.
         while self.sweep(&|| true)? {}
         self.save_history();
         self.save_records_size();
@@ -798,7 +808,9 @@ impl StateMachine for KvStateMachine {
 
     fn due(&self, now: Duration) -> Vec<Bytes> {
         let live = read_lock(&self.applying);
-        let keys_of = |id: u64| live.tables.leases.get(id).map_or(0, |lease| lease.keys);
+        let shortage = &self.store.shortage;
+        let keys_min = if shortage.is_active() && live.retention.kept().is_some() { SHORT_LEASE_KEYS_MIN } else { 0 };
+        let keys_of = |id: u64| live.tables.leases.get(id).map_or(0, |lease| lease.keys.max(keys_min));
         let mut clock = self.clock();
         let history = clock.history.due(now);
         let kept = self.handler.as_ref().map(|handler| handler.retention());
@@ -807,11 +819,18 @@ impl StateMachine for KvStateMachine {
         let closed = kept.map_or_else(Vec::new, |it| {
             clock.sessions.due(at, &live.tables.sessions, it.results, it.result_bytes.min(room))
         });
-        clock.leases.due(now, &keys_of).iter().chain(&history).chain(&closed).map(KvCommand::encode).collect()
+        // A late expiry is safe, whereas one that fills the disk would block the compaction that follows it in the log.
+        let leases = if shortage.needs_compaction() { Vec::new() } else { clock.leases.due(now, &keys_of) };
+        leases.iter().chain(&history).chain(&closed).map(KvCommand::encode).collect()
     }
 
     fn limit_history(&self, bytes: u64) {
         self.history_bytes_max.store(bytes, Ordering::Relaxed);
+    }
+
+    fn limit_history_copies(&self, bytes: Option<u64>) {
+        // A store in memory moves a record without using the disk.
+        self.store.shortage.limit_copies(bytes.filter(|_| self.records_size.is_some()));
     }
 
     fn access_control(&self) -> Option<Arc<AccessControl>> {
@@ -831,6 +850,7 @@ impl StateMachine for KvStateMachine {
         counts.history_bytes = self.history_bytes.load(Ordering::Relaxed);
         counts.awaits_jump = self.awaits_jump.load(Ordering::Acquire);
         counts.has_background_work = self.has_background_work.load(Ordering::Relaxed);
+        counts.needs_compaction = self.store.shortage.needs_compaction();
         counts.watchers = self.watches.count();
         counts.memory_bytes = self.store.memory_bytes();
         counts.data_bytes = self.data_bytes();

@@ -5,6 +5,7 @@ pub(crate) mod changed_keys;
 pub(crate) mod clock;
 pub(crate) mod deferred;
 pub(crate) mod holds;
+pub(crate) mod in_place;
 pub(crate) mod past;
 pub(crate) mod past_range;
 pub(crate) mod retention;

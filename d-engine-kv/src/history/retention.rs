@@ -15,6 +15,7 @@ use crate::history::deferred::Deferred;
 use crate::history::holds::Holds;
 use crate::history::past::{KeysOf, revision_of};
 use crate::history::size::{self, HistorySize};
+use crate::store::deferred_delete::SweptStore;
 use crate::store::scan::{Present, Scan};
 use crate::tables::Kept;
 
@@ -88,12 +89,12 @@ impl Retention {
     /// keeps up with any load. Pass the result to [`written`](Self::written) once the batch is written.
     pub(crate) fn plan_with_chunk(
         &mut self,
-        store: &dyn KvStore,
+        store: &SweptStore,
         holds: &Holds,
         changes: &[Change],
         batch: &mut WriteBatch,
     ) -> Result<Option<Removal>> {
-        let Some(last) = self.removable_through(holds) else { return Ok(None) };
+        let Some(last) = self.release(store, holds) else { return Ok(None) };
         self.puts += changes.iter().filter(|change| change.record.is_some()).count();
         let share = 2 * changes.len() + if store.is_congested() { 1 } else { 16 };
         self.owed += share;
@@ -140,7 +141,7 @@ impl Retention {
     }
 
     /// Does the background work of one tick: one step, and more while there is time.
-    pub(crate) fn maintain(&mut self, store: &dyn KvStore, holds: &Holds, has_time: &dyn Fn() -> bool) -> Result<()> {
+    pub(crate) fn maintain(&mut self, store: &SweptStore, holds: &Holds, has_time: &dyn Fn() -> bool) -> Result<()> {
         let steps = if BUSY_PUTS.contains(&std::mem::take(&mut self.puts)) { 1 } else { STEPS_PER_TICK };
         let parts = if store.never_waits() { 1 } else { PARTS_ON_DISK };
         for _ in (0..steps * parts).take_while(|step| *step == 0 || has_time()) {
@@ -179,12 +180,12 @@ impl Retention {
     /// Adds the removal of up to `left` changes to `batch`. Returns `None` if there is nothing to remove.
     fn plan(
         &self,
-        store: &dyn KvStore,
+        store: &SweptStore,
         holds: &Holds,
         mut left: usize,
         batch: &mut WriteBatch,
     ) -> Result<Option<Removal>> {
-        let Some(last) = self.removable_through(holds) else { return Ok(None) };
+        let Some(last) = self.release(store, holds) else { return Ok(None) };
         let Removal { mut through, mut partial, .. } = self.removal.clone();
         let first = partial.as_ref().map_or(through, |(revision, _)| *revision) + 1;
         let view = Present(store);
@@ -216,6 +217,13 @@ impl Retention {
         }
         ops.add_to(batch, store.copies_short_values());
         Ok(Some(Removal { through, partial, is_complete }))
+    }
+
+    /// Like [`removable_through`](Self::removable_through), and stops the store from adding to that history.
+    pub(crate) fn release(&self, store: &SweptStore, holds: &Holds) -> Option<u64> {
+        let last = self.removable_through(holds);
+        store.release_history(last.unwrap_or(self.removal.through));
+        last
     }
 
     /// The last revision whose history may be removed, unless that has been done.

@@ -5,8 +5,12 @@
 //! afterwards: the records and their entries in the lease index are hidden, and they appear in the history instead. Queries,
 //! snapshots and digests therefore do not depend on how far a replica has swept.
 //!
+//! Moving a record to the history copies it. While the disk is [short of space](Shortage), the sweep therefore waits until the
+//! removal's revision is compacted, and then only deletes.
+//!
 //! It hides the [staging area](crate::store::staging) in the same way.
 
+mod shortage;
 mod view;
 
 use std::sync::Arc;
@@ -21,11 +25,14 @@ use crate::format::stub::ValueRef;
 use crate::store::removal::Removal;
 use crate::store::scan::Present;
 use crate::store::staging::{self, StagedView};
+pub(crate) use shortage::Shortage;
 pub(crate) use view::SweptView;
 
 /// How many keys the range deletions and lease revocations of one chunk remove directly. A sweep visits a quarter as many records.
 /// Every other write visits a 32nd, so that removals complete even if nobody calls `sweep`.
 const DIRECT_KEYS_MAX: usize = 4_096;
+/// The same while records stay in place, where each key that is removed directly needs a removal of its own.
+const SHORT_DIRECT_KEYS_MAX: usize = 16;
 /// While this many deletions are pending, only those that exceed the memory budget are deferred, because reads check each of them.
 const PENDING_MAX: usize = 128;
 /// A step ends early once its records reach this many bytes.
@@ -41,11 +48,15 @@ pub(crate) struct SweptStore {
     /// The number of the last value that may have been staged, or 0 if the area is empty.
     staged: AtomicU64,
     direct_keys_max: AtomicUsize,
+    /// No reader needs the records that were deleted up to this revision.
+    released: AtomicU64,
+    pub(crate) shortage: Shortage,
 }
 
 impl SweptStore {
     pub(crate) fn open(inner: Arc<dyn KvStore>) -> Result<Self> {
-        let pending = Removal::load(&Present(&*inner))?.len();
+        let removals = Removal::load(&Present(&*inner))?;
+        let pending = removals.len();
         let staged = staging::last_number(&Present(&*inner))?;
         let epoch = AtomicU64::new((pending > 0 || staged > 0).into());
         Ok(Self {
@@ -55,6 +66,8 @@ impl SweptStore {
             pending: pending.into(),
             staged: staged.into(),
             direct_keys_max: DIRECT_KEYS_MAX.into(),
+            released: AtomicU64::new(0),
+            shortage: Shortage::new(&removals),
         })
     }
 
@@ -63,8 +76,17 @@ impl SweptStore {
     }
 
     /// How many keys the next chunk should remove directly; `None` for any number.
-    pub(crate) fn direct_keys_max(&self) -> Option<usize> {
-        (self.pending.load(SeqCst) < PENDING_MAX).then(|| self.direct_keys_max.load(SeqCst))
+    pub(crate) fn direct_keys_max(&self, has_history: bool) -> Option<usize> {
+        let keys = self.direct_keys_max.load(SeqCst);
+        if has_history && self.shortage.list_room() > 0 {
+            return Some(keys.min(SHORT_DIRECT_KEYS_MAX));
+        }
+        (self.pending.load(SeqCst) < PENDING_MAX).then_some(keys)
+    }
+
+    /// Lets the removals up to `revision` drop their records instead of moving them to the history.
+    pub(crate) fn release_history(&self, revision: u64) {
+        self.released.store(revision, SeqCst);
     }
 
     /// Stages a value for the next call of [`write_removing`](Self::write_removing). Any other write discards it.
@@ -92,12 +114,17 @@ impl SweptStore {
         self.write_and_sweep(batch, removals, self.direct_keys_max.load(SeqCst) / 32)
     }
 
-    /// Carries out a part of the pending removals, and returns whether any are left. This changes nothing that a read returns.
+    /// Carries out a part of the pending removals, and returns whether it can continue. This changes nothing that a read returns.
     pub(crate) fn sweep(&self) -> Result<bool> {
         self.settle()?;
         let parts = if self.inner.is_congested() { 32 } else { 4 };
         self.write_and_sweep(WriteBatch::new(), Vec::new(), (self.direct_keys_max.load(SeqCst) / parts).max(1))?;
-        Ok(self.has_pending())
+        Ok(self.is_sweeping())
+    }
+
+    /// Whether work is pending that does not wait for a compaction or for disk space.
+    pub(crate) fn is_sweeping(&self) -> bool {
+        self.has_pending() && !self.shortage.pauses_sweep()
     }
 
     /// Whether the store may hold removals or staged values.
@@ -108,6 +135,9 @@ impl SweptStore {
     fn write_and_sweep(&self, batch: WriteBatch, added: Vec<Removal>, records: usize) -> Result<()> {
         let stored = Present(&*self.inner);
         let mut view = SweptView::new(&stored)?;
+        let before = view.removals.clone();
+        let released = self.released.load(SeqCst);
+        view.removals.iter_mut().for_each(|removal| removal.keeps_history &= removal.revision > released);
         // The batch describes the store as readers see it, so the records that it touches are removed first.
         let mut all = WriteBatch::new();
         let mut bytes = 0;
@@ -119,12 +149,8 @@ impl SweptStore {
                 bytes = 0;
             }
         }
-        if let Some(oldest) = view.removals.first_mut()
-            && !advance(oldest, &stored, records, &mut all)?
-        {
-            view.removals.remove(0);
-        }
         let mut removals = view.removals;
+        advance(&mut removals, &stored, records, !self.shortage.is_active(), &mut all)?;
         removals.extend(added);
         for op in &batch.ops {
             if let WriteOp::Put(key, _) = op
@@ -135,9 +161,14 @@ impl SweptStore {
             }
         }
         all.ops.extend(batch.ops);
-        Removal::store(&removals, &mut all);
+        if removals != before {
+            Removal::store(&removals, &mut all);
+        }
         self.epoch.fetch_or(1, SeqCst);
-        self.inner.write(all)?;
+        if !all.ops.is_empty() {
+            self.inner.write(all)?;
+        }
+        self.shortage.note_pending(&removals);
         self.pending.store(removals.len(), SeqCst);
         if removals.is_empty() && self.staged.load(SeqCst) == 0 {
             self.epoch.fetch_add(1, SeqCst);
@@ -164,24 +195,39 @@ impl SweptStore {
     }
 }
 
-/// Removes the next records of the oldest removal, and returns whether it has more.
-fn advance(removal: &mut Removal, stored: &dyn KvView, mut left: usize, batch: &mut WriteBatch) -> Result<bool> {
-    let mut records = removal.candidates(stored, &removal.first, &removal.last, Direction::Forward);
-    let (start, mut bytes, mut has_more) = (batch.ops.len(), 0, false);
-    while let Some((key, record)) = records.next()? {
-        if left == 0 || bytes >= STEP_BYTES {
-            (removal.first, has_more) = (user_key(&key), true);
-            break;
+/// Removes the next records of the oldest removals, and drops the removals that are complete.
+fn advance(
+    removals: &mut Vec<Removal>,
+    stored: &dyn KvView,
+    mut left: usize,
+    may_copy: bool,
+    batch: &mut WriteBatch,
+) -> Result<()> {
+    let start = batch.ops.len();
+    let mut bytes = 0;
+    let mut complete = 0;
+    'step: while let (earlier, [removal, ..]) = removals.split_at_mut(complete)
+        && (may_copy || !removal.keeps_history)
+    {
+        let mut records = removal.candidates(stored, &removal.first, &removal.last, Direction::Forward);
+        while let Some((key, record)) = records.next()? {
+            if left == 0 || bytes >= STEP_BYTES {
+                removal.first = user_key(&key);
+                break 'step;
+            }
+            left -= 1;
+            bytes += record.bytes().len();
+            let matches = |removal: &Removal| removal.matches(&key[1..], &record);
+            if matches(removal) && !earlier.iter().any(matches) {
+                removal.remove(key, record, batch);
+            }
         }
-        left -= 1;
-        bytes += record.bytes().len();
-        if removal.matches(&key[1..], &record) {
-            removal.remove(key, record, batch);
-        }
+        complete += 1;
     }
+    removals.drain(..complete);
     // Separates the records, their history and the lease index, because stores write adjacent keys faster.
     batch.ops[start..].sort_by_key(|(WriteOp::Put(key, _) | WriteOp::Delete(key))| key[0]);
-    Ok(has_more)
+    Ok(())
 }
 
 #[deny(clippy::missing_trait_methods, reason = "a default method would hide the store's own")]

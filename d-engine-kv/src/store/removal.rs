@@ -22,7 +22,7 @@ pub(crate) struct Removal {
     pub(crate) revision: u64,
     /// Only the keys of this lease are deleted; 0 for all keys.
     pub(crate) lease: u64,
-    /// Whether the records move to the history.
+    /// Whether the records move to the history. It is cleared once `revision` is compacted and no reader holds it.
     pub(crate) keeps_history: bool,
     /// The first and the last user key of the range.
     pub(crate) first: Bytes,
@@ -104,6 +104,12 @@ impl Removal {
             [] => batch.delete(REMOVALS_KEY),
             _ => batch.put(REMOVALS_KEY, Self::encode(removals)),
         }
+    }
+
+    /// Its length in the stored list.
+    pub(crate) fn encoded_len(&self) -> usize {
+        let keys = [&self.first, &self.last].into_iter().chain(&self.written);
+        8 + 8 + 1 + keys.map(|key| 4 + key.len()).sum::<usize>()
     }
 
     fn encode(removals: &[Self]) -> Vec<u8> {
@@ -188,6 +194,7 @@ mod tests {
         let golden = Bytes::from([&b"\x01\x05\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0\x01"[..], keys].concat());
         assert_eq!(Removal::encode(&removals), golden);
         assert_eq!(Removal::decode(&golden).unwrap(), removals);
+        assert_eq!(1 + removals[0].encoded_len(), golden.len());
         assert!(matches!(Removal::decode(&golden.slice(..20)), Err(Error::Corrupt { .. })));
         assert!(matches!(Removal::decode(&Bytes::from_static(&[2])), Err(Error::Unsupported { .. })));
         assert_eq!(Place::of(REMOVALS_KEY), None);

@@ -241,16 +241,24 @@ proptest! {
 
     #[test]
     fn deferred_deletions_cannot_be_told_from_direct_ones(
-        requests in deletions(), steps in vec((1usize..12, 0usize..6), 60), direct_max in 0usize..2, range in range()
+        requests in deletions(), steps in vec((1usize..12, 0usize..6), 60), direct_max in 0usize..3, range in range(),
+        is_on_disk: bool,
     ) {
         let (direct, store) = (machine(), MemKvStore::new());
-        let open = || KvStateMachine::new(store.clone()).unwrap().with_direct_deletions_max(direct_max);
+        let open = || {
+            let opened = match is_on_disk {
+                true => KvStateMachine::new(TestStore::without_views(store.clone())),
+                false => KvStateMachine::new(store.clone()),
+            };
+            opened.unwrap().with_direct_deletions_max([0, 1, 256][direct_max])
+        };
         let (mut deferring, mut left) = (open(), entries(&requests));
         for (len, pause) in steps {
             let chunk: Vec<_> = left.drain(..len.min(left.len())).collect();
             if chunk.is_empty() {
                 break;
             }
+            deferring.limit_history_copies((len % 4 != 0).then_some(0));
             prop_assert_eq!(outcomes_of(&deferring, chunk.clone()), outcomes_of(&direct, chunk));
             match pause {
                 0 => deferring = open(),

@@ -6,11 +6,13 @@ use bytes::Bytes;
 use d_engine_core::command::{
     KeySpan, KvChange, KvDelete, KvOp, KvOpResult, KvPut, KvRange, KvTxn, LeaseChoice, WatchEnd, WatchMessage,
 };
-use d_engine_core::{Direction, KeyRange, KvAnswer, KvCommand, KvOutcome, KvQuery, KvReject, KvStore, StateMachine};
+use d_engine_core::{
+    Direction, KeyRange, KvAnswer, KvCommand, KvOutcome, KvQuery, KvReject, KvStore, StateMachine, WriteOp,
+};
 use d_engine_kv::KvStateMachine;
 
 use crate::support::mailbox::{Mailbox, from, watch, watch_with};
-use crate::support::{TestStore, apply, ask, digest, entries, machine_on, outcomes, put, value};
+use crate::support::{TestStore, apply, ask, delete, digest, entries, machine_on, outcomes, put, value};
 
 const KEYS: usize = 6_000;
 
@@ -129,6 +131,63 @@ fn the_history_of_a_large_deletion_is_counted_held_and_removed_like_any_other() 
     (0..3).for_each(|_| machine.leadership(false, Duration::ZERO));
     assert_eq!(history_bytes(&machine), 0);
     assert_eq!(store.scan(KeyRange::from(&[1]), 1, Direction::Forward).unwrap(), []);
+}
+
+/// The number of records that have been copied into the history.
+fn copies(store: &TestStore) -> usize {
+    let ops = store.batches().into_iter().flat_map(|batch| batch.ops);
+    ops.filter(|op| matches!(op, WriteOp::Put(key, value) if key[0] == 2 && !value.is_empty())).count()
+}
+
+#[test]
+fn compacted_records_are_not_copied() {
+    for end in [KvCommand::Compact { revision: KEYS as u64 + 1 }, KvCommand::HistoryLimit { keep_ms: None }] {
+        let store = TestStore::with_views();
+        let machine = filled(&store, history(), b"v");
+        outcomes(&machine, KEYS as u64 + 3, &[KvCommand::DeleteRange(delete_all()), end]);
+        (0..3).for_each(|_| machine.leadership(false, Duration::ZERO));
+        assert_eq!(store.scan(KeyRange::from(&[1]), 1, Direction::Forward).unwrap(), []);
+        assert_eq!(copies(&store), 0);
+    }
+}
+
+#[test]
+fn deleted_records_stay_in_place_until_a_shortage_ends() {
+    let store = TestStore::with_views();
+    let machine = filled(&store, history(), &[7; 100]).with_apply_budget(1_000);
+    machine.limit_history_copies(Some(0));
+    let singles = (1..100).map(|number| KvOp::Delete(KvDelete::new(KeySpan::key(key(number)), false)));
+    run(&machine, delete(&key(0)));
+    run(&machine, KvCommand::Txn(KvTxn::new(Vec::new(), singles.collect(), Vec::new())));
+    run(&machine, KvCommand::DeleteRange(KvDelete::new(KeySpan::prefix("large/01"), false)));
+    run(&machine, KvCommand::LeaseRevoke { id: 1 });
+    run(&machine, KvCommand::Compact { revision: KEYS as u64 });
+    (0..3).for_each(|_| machine.leadership(false, Duration::ZERO));
+    machine.flush().unwrap();
+    assert_eq!(copies(&store), 0);
+    let counts = machine.key_value_counts().unwrap();
+    assert!(!counts.has_background_work && counts.data_bytes.is_some(), "{counts:?}");
+
+    let before = digest(&machine);
+    machine.limit_history_copies(None);
+    machine.flush().unwrap();
+    assert_eq!(copies(&store), KEYS);
+    assert_eq!(digest(&machine), before);
+}
+
+#[test]
+fn after_many_deletions_in_a_shortage_leases_expire_only_once_the_history_is_compacted() {
+    let machine = filled(&TestStore::with_views(), history(), b"v");
+    machine.limit_history_copies(Some(0));
+    outcomes(&machine, KEYS as u64 + 3, &Vec::from_iter((0..1_500).map(|number| delete(&key(number)))));
+    let expires = |tick: u64| {
+        let now = Duration::from_millis(100 * tick);
+        machine.leadership(true, now);
+        !machine.due(now).is_empty()
+    };
+    assert!(!(0..20).any(expires));
+    run(&machine, KvCommand::Compact { revision: KEYS as u64 + 1_500 });
+    assert!((20..40).any(expires));
 }
 
 #[test]

@@ -25,10 +25,16 @@ impl<'a> SweptView<'a> {
         let user_key = match (Place::of(key), VersionKey::of(key)) {
             (Some(Place::User), _) => key.slice(1..),
             (Some(Place::Leased { key: user_key, .. }), _) => key.slice_ref(user_key),
-            (_, Some(_)) => VersionKey::into_user_key(key.clone()),
+            // The other versions of a key do not depend on its deleted record.
+            (_, Some(version)) if self.removals.iter().any(|removal| removal.revision == version.revision) => {
+                VersionKey::into_user_key(key.clone())
+            }
             _ => return Ok(0),
         };
         let Some((removal, record)) = self.deleted(&user_key)? else { return Ok(0) };
+        if VersionKey::of(key).is_some_and(|version| version.revision != removal.revision) {
+            return Ok(0);
+        }
         let len = record.bytes().len();
         removal.remove(store_key(&user_key), record, batch);
         Ok(len)
@@ -200,12 +206,18 @@ impl KvView for SweptView<'_> {
         let whole = Budget { pairs: limit, bytes };
         let ([mut start, mut end], mut left) = (bounds(range), whole);
         let mut found = self.scan_stored([start.clone(), end.clone()], &mut left, direction)?;
-        match (found.last().filter(|_| left.is_spent()), direction) {
-            (None, _) => {}
-            (Some((last, _)), Direction::Forward) => end = last.clone(),
-            (Some((last, _)), Direction::Backward) => start = last.clone(),
-        }
-        for removal in self.removals.iter().filter(|removal| removal.keeps_history) {
+        // Nearest first, so that a full page excludes the other removals before their records are read.
+        let mut removals: Vec<_> = self.removals.iter().filter(|removal| removal.keeps_history).collect();
+        removals.sort_by(|one, other| match direction {
+            Direction::Forward => one.first.cmp(&other.first),
+            Direction::Backward => other.last.cmp(&one.last),
+        });
+        for removal in removals {
+            match (found.last().filter(|_| left.is_spent()), direction) {
+                (None, _) => {}
+                (Some((last, _)), Direction::Forward) => end = last.clone(),
+                (Some((last, _)), Direction::Backward) => start = last.clone(),
+            }
             let before = found.len();
             self.add_versions(removal, [&start, &end], whole, direction, &mut found)?;
             if found.len() == before {
@@ -215,7 +227,7 @@ impl KvView for SweptView<'_> {
                 Direction::Forward => left.0.cmp(&right.0),
                 Direction::Backward => right.0.cmp(&left.0),
             });
-            let mut left = whole;
+            left = whole;
             found.retain(|(key, value)| left.spend(key, value));
         }
         Ok(found)
