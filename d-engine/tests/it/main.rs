@@ -52,6 +52,7 @@ mod replay;
 mod scrub;
 mod seed_schedules;
 mod seeds;
+mod shortage_recovery;
 mod single_node_file;
 mod slow_disks;
 mod slow_links;

@@ -550,6 +550,15 @@ pub(super) const STEPS: &[Step] = &[
     ),
     on_rocksdb(
         Soak,
+        "shortages",
+        "deleting and compacting ends 20 of 20 shortages of disk space on each backend",
+        Tests(concat!(
+            rocksdb!(),
+            "--config=env.SHORTAGES='all' --config=env.PROPTEST_RNG_SEED='{1+1r}' --test=it -- shortage_recovery::"
+        )),
+    ),
+    on_rocksdb(
+        Soak,
         "missing-parts",
         "no subset of a data directory's stores and markers goes missing unnoticed, on any backend",
         Tests(concat!(

@@ -4,14 +4,18 @@
 
 use bytes::Bytes;
 use d_engine_api::{ClientError, Result};
-use d_engine_core::{KvRequest, StoreLimits};
+use d_engine_core::command::KvOp;
+use d_engine_core::{KvCommand, KvRequest, StoreLimits};
 
-use super::history_reservation::Reservation;
+use super::history_reservation::{Reservation, has_op};
 use super::quota::adds_data;
 use super::store_limits::check_fits;
 use crate::host::room::Level;
 use crate::node_core::NodeCore;
 use crate::node_core::members;
+
+/// The bytes that deletions may copy into the history during one shortage, so that many small ones need no compaction in between.
+const SHORT_COPY_BYTES: u64 = 4 << 20;
 
 impl NodeCore {
     /// Whether [`check_write`](Self::check_write) could reject any of these commands. Almost all skip it.
@@ -43,22 +47,39 @@ impl NodeCore {
             || check_fits(command, self.is_known_to_speak_key_value(), StoreLimits::LOWEST).is_ok()
     }
 
-    /// Rejects a key-value command that adds data if this node is the leader, and it or its quorum is short of space.
+    /// Rejects a key-value command that needs room if this node is the leader, and it or its quorum is short of space.
     fn check_space(&self, command: &Bytes) -> Result<()> {
-        let is_rejected = self.view.space.is_short()
-            && self.view.leader() == Some(self.id())
-            && self.is_known_to_speak_key_value()
-            && KvRequest::decode_bytes(command.clone()).is_ok_and(|request| adds_data(&request));
-        if !is_rejected {
+        if !self.view.space.is_short() || self.view.leader() != Some(self.id()) || !self.is_known_to_speak_key_value() {
             return Ok(());
         }
+        let Ok(request) = KvRequest::decode_bytes(command.clone()) else { return Ok(()) };
+        let advice = if adds_data(&request) {
+            "Reads, deletes and compaction are still served, and writes will resume automatically once there is room"
+                .to_owned()
+        } else if deletes_keys(&request.command)
+            && let Some(counts) = self.call_machine(|machine| machine.key_value_counts())?
+            && counts.needs_compaction
+        {
+            format!(
+                "The history still holds the deleted values; compact it (d-engine compact {}) before you delete more keys",
+                counts.revision
+            )
+        } else {
+            return Ok(());
+        };
         let nodes: Vec<_> = self.view.space.short_nodes(self.id()).iter().map(|node| format!("node {node}")).collect();
         // Clients and the etcd port recognise a full disk by the words "no space left".
         Err(ClientError::unavailable(format!(
-            "the disk is full (no space left for more data on {}), so the write had no effect. Reads, deletes and compaction \
-             are still served, and writes will resume automatically once there is room",
+            "the disk is full (no space left for more data on {}), so the write had no effect. {advice}",
             nodes.join(" and ")
         )))
+    }
+
+    /// Keeps deletions from filling the disk during a shortage. A leader also does so for its quorum, and so learns when the other
+    /// voters need a compaction.
+    pub(crate) fn limit_history_copies(&self) {
+        let bytes = self.view.space.is_short().then_some(SHORT_COPY_BYTES);
+        self.machine.ask(|machine| machine.limit_history_copies(bytes));
     }
 
     /// The failure of a node that is short of space, but still votes and applies entries.
@@ -68,5 +89,14 @@ impl NodeCore {
     /// Describes this node's own shortage of space, if it has one.
     pub(crate) fn space_shortage(&self) -> Option<String> {
         (self.view.space.room().level == Level::Short).then(|| Self::NEARLY_FULL.to_owned())
+    }
+}
+
+fn deletes_keys(command: &KvCommand) -> bool {
+    match command {
+        KvCommand::Delete { .. } | KvCommand::DeleteRange(_) | KvCommand::LeaseRevoke { .. } => true,
+        KvCommand::Cas { value, .. } => value.is_none(),
+        KvCommand::Txn(txn) => has_op(txn, &|op| matches!(op, KvOp::Delete(_))),
+        _ => false,
     }
 }

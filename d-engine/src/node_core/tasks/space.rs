@@ -103,6 +103,7 @@ fn device(path: &Path) -> Option<u64> {
 fn note_room(node: &NodeCore, room: Room) {
     let before = node.space_shortage();
     node.view.space.set_room(room);
+    node.limit_history_copies();
     match (before, node.space_shortage()) {
         (None, Some(why)) => tracing::error!(node = node.id(), "{why}"),
         (Some(_), None) => tracing::info!(node = node.id(), "the disk has room again"),

@@ -41,6 +41,10 @@ pub(crate) async fn run(rounds: Rounds, dir: OpenDirectory, sizes: Arc<LogSizes>
             history_bytes: counts.as_ref().map_or(0, |counts| counts.history_bytes),
             spare: room.spare,
         };
+        // Keys that have moved to the history free nothing until it is compacted.
+        if now.history_bytes > previous.history_bytes {
+            previous.keys = now.keys;
+        }
         let (covered, snapshot_bytes) = node.snapshots.newest().map_or((0, 0), |it| (it.at().index, it.metadata.size));
         let has_shrunk = room.level == Level::Short && now.has_shrunk_since(&previous);
         // A snapshot that did not fit may fit once another program has freed space.

@@ -1,0 +1,234 @@
+//! Deleting and compacting ends a shortage of disk space, and reads work throughout. These tests mount file systems, which requires root.
+//!
+//! Each backend runs one of its 20 cases by default, and all of them with `SHORTAGES=all`. `PROPTEST_RNG_SEED` varies the fill levels.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::time::Duration;
+
+use bytes::Bytes;
+use d_engine::cluster::FailureKind;
+use d_engine::config::Engine;
+use d_engine::{ClientError, Delete, Node, NodeBuilder, NodeConfig, Put, Txn};
+use d_engine_test_suite::{FileSystem, LoopDisk};
+use tokio::time::{Instant, sleep};
+
+use crate::support::{WITHIN, builder, eventually, ready};
+
+const MIB: usize = 1 << 20;
+const CASES: u64 = 20;
+const KEPT_KEYS: usize = 4;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Deletion {
+    Range,
+    SingleKeys,
+    /// Deletes more single keys than a store on disk accepts without a compaction.
+    Transactions,
+    OneLease,
+    LeasePerKey,
+}
+
+#[derive(Debug)]
+struct Case {
+    deletion: Deletion,
+    has_history: bool,
+    data_mib: usize,
+    /// Whether the data has moved from the log to a snapshot.
+    has_snapshot: bool,
+    /// How much of the margin another program takes.
+    deficit_mib: usize,
+    /// Whether the node restarts between the deletion and the compaction.
+    restarts: bool,
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_file_backend_recovers() {
+    recover_from_all(3, builder).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn redb_recovers() {
+    recover_from_all(2, |config| builder(config).backend::<d_engine_redb::Redb>()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sled_recovers() {
+    recover_from_all(0, |config| builder(config.engine(Engine::Sled))).await;
+}
+
+#[cfg(feature = "rocksdb")]
+#[tokio::test(flavor = "multi_thread")]
+async fn rocksdb_recovers() {
+    recover_from_all(1, |config| builder(config.engine(Engine::Rocksdb))).await;
+}
+
+#[cfg(feature = "rocksdb")]
+#[tokio::test(flavor = "multi_thread")]
+async fn rocksdb_recovers_with_a_write_buffer_larger_than_the_disk() {
+    let Some(disk) = disk() else { return };
+    let backend = |mut config: NodeConfig| {
+        config.storage.options.set("write_buffer_size", (512 * MIB).to_string());
+        builder(config.engine(Engine::Rocksdb))
+    };
+    recover(&disk, backend, 0).await;
+}
+
+async fn recover_from_all(sample: u64, backend: fn(NodeConfig) -> NodeBuilder) {
+    let runs_all = std::env::var("SHORTAGES").is_ok_and(|cases| cases == "all");
+    for number in (0..CASES).filter(|number| runs_all || *number == sample) {
+        let Some(disk) = disk() else { return };
+        recover(&disk, backend, number).await;
+    }
+}
+
+fn disk() -> Option<LoopDisk> {
+    // Written to the stream itself, because the test harness hides what passing tests print.
+    let report = |why| drop(writeln!(std::io::stderr().lock(), "recovery from a shortage: not checked, {why}"));
+    LoopDisk::make(FileSystem::Ext4).map_err(report).ok()
+}
+
+#[expect(clippy::print_stdout, reason = "the output of a failed test shows its seed")]
+async fn recover(disk: &LoopDisk, backend: fn(NodeConfig) -> NodeBuilder, number: u64) {
+    use Deletion::{LeasePerKey, OneLease, Range, SingleKeys, Transactions};
+    let seed: u64 = std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().unwrap());
+    let mut random = fastrand::Rng::with_seed(seed.wrapping_mul(CASES).wrapping_add(number));
+    let case = Case {
+        deletion: [Range, SingleKeys, Transactions, OneLease, LeasePerKey][number as usize % 5],
+        has_history: number < 15,
+        data_mib: random.usize(32..64),
+        has_snapshot: random.bool(),
+        deficit_mib: random.usize(..16),
+        restarts: random.bool(),
+    };
+    println!("PROPTEST_RNG_SEED={seed}, case {number}: {case:?}");
+    let mut value = vec![0; if case.deletion == Transactions { 15_000 } else { 500_000 }];
+    random.fill(&mut value);
+    let value = Bytes::from(value);
+    let start = || ready(backend(NodeConfig::for_dir(disk.dir())));
+
+    let mut node = start().await;
+    let reserve = reserve_bytes(disk);
+    let written = write(&node, &case, &value).await;
+    fill(disk, &node, reserve, case.deficit_mib).await;
+    let has_compacted = delete(&node, case.deletion, &written).await;
+    let stays_in_place = case.has_history && case.deletion == Transactions && node.report().quota.is_none();
+    assert_eq!(has_compacted, stays_in_place, "only a store on disk, which has no quota, asks for a compaction");
+    if case.restarts {
+        node.shutdown().await.unwrap();
+        node = start().await;
+    }
+    let revision = node.get("kept/0").await.unwrap().revision;
+    if case.has_history {
+        let (last, _) = written.last().unwrap();
+        assert!(node.get_at(last.clone(), revision - 1).await.unwrap().value.unwrap() == value);
+        eventually(|| node.compact(revision)).await;
+    }
+    let deadline = Instant::now() + WITHIN;
+    while let Err(error) = node.put("new", "value").await {
+        assert!(Instant::now() < deadline, "{case:?}: {error}");
+        assert!(node.get("kept/0").await.unwrap().value.unwrap() == value);
+        sleep(Duration::from_millis(20)).await;
+    }
+    assert_eq!(node.digest().await.unwrap().keys, KEPT_KEYS as u64 + 1);
+    node.shutdown().await.unwrap();
+}
+
+/// Writes the data, or as much as fits. Returns the keys to delete, with their leases.
+async fn write(node: &Node, case: &Case, value: &Bytes) -> Vec<(String, u64)> {
+    if case.has_history {
+        node.keep_history(Some(Duration::ZERO)).await.unwrap();
+    }
+    for number in 0..KEPT_KEYS {
+        node.put(format!("kept/{number}"), value.clone()).await.unwrap();
+    }
+    let keys = Vec::from_iter((0..case.data_mib * MIB / value.len()).map(|number| format!("old/{number:020}")));
+    let mut written = Vec::new();
+    for (number, keys) in (1..).zip(keys.chunks(MIB / 2 / value.len())) {
+        let lease = match case.deletion {
+            Deletion::OneLease => 1,
+            Deletion::LeasePerKey => number,
+            Deletion::Range | Deletion::SingleKeys | Deletion::Transactions => 0,
+        };
+        let put = async {
+            if lease == number {
+                node.lease_grant_as(lease, Duration::from_secs(3_600)).await?;
+            }
+            let puts = keys.iter().map(|key| Put::new(key.clone(), value.clone()));
+            let puts = puts.map(|put| if lease == 0 { put } else { put.lease(lease) });
+            node.txn(puts.fold(Txn::new(), Txn::then)).await
+        };
+        match put.await {
+            Ok(_) => written.extend(keys.iter().map(|key| (key.clone(), lease))),
+            Err(ClientError::Unavailable { why }) if why.contains("disk is full") => return written,
+            Err(error) => panic!("{error}"),
+        }
+    }
+    if case.has_snapshot {
+        // The snapshot may not fit, which is one more state to recover from.
+        let _ = node.snapshot().await;
+    }
+    written
+}
+
+/// Takes space as another program would, including what the node frees in response, until the shortage lasts.
+async fn fill(disk: &LoopDisk, node: &Node, reserve: u64, deficit_mib: usize) {
+    let filler = File::create(disk.dir().with_file_name("filler")).unwrap();
+    let space = rustix::fs::fstatvfs(&filler).unwrap();
+    // On a disk of this size, the margin is about twice the reserve.
+    let target = 2 * reserve - ((deficit_mib + 1) * MIB) as u64;
+    let deadline = Instant::now() + WITHIN;
+    let mut short_polls = 0;
+    while short_polls < 15 {
+        assert!(Instant::now() < deadline, "the node does not become short of space");
+        if node.report().failure_kind == Some(FailureKind::DiskFull) {
+            short_polls += 1;
+        } else {
+            short_polls = 0;
+            let free = rustix::fs::fstatvfs(&filler).unwrap().f_bavail * space.f_frsize;
+            let excess = (free + reserve_bytes(disk)).saturating_sub(target);
+            let end = filler.metadata().unwrap().len();
+            // This fails if there is no excess, or if the node has just taken it.
+            let _ = rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), end, excess);
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+fn reserve_bytes(disk: &LoopDisk) -> u64 {
+    disk.dir().join("RESERVE").metadata().map_or(0, |file| 512 * file.blocks())
+}
+
+/// Returns whether the node has asked for a compaction.
+async fn delete(node: &Node, deletion: Deletion, written: &[(String, u64)]) -> bool {
+    let mut has_compacted = false;
+    let keys_per_request = match deletion {
+        Deletion::Range | Deletion::OneLease => written.len(),
+        Deletion::SingleKeys | Deletion::LeasePerKey => 1,
+        Deletion::Transactions => 100,
+    };
+    for keys in written.chunks(keys_per_request) {
+        let (key, lease) = &keys[0];
+        let request = || async {
+            match deletion {
+                Deletion::Range => node.delete_range(Delete::prefix("old/")).await.map(drop),
+                Deletion::SingleKeys => node.delete(key.clone()).await.map(drop),
+                Deletion::OneLease | Deletion::LeasePerKey => node.lease_revoke(*lease).await.map(drop),
+                Deletion::Transactions => {
+                    let deletes = keys.iter().map(|(key, _)| Delete::key(key.clone()));
+                    node.txn(deletes.fold(Txn::new(), Txn::then)).await.map(drop)
+                }
+            }
+        };
+        if let Err(error) = request().await {
+            let why = error.to_string();
+            let (_, advice) = why.split_once("(d-engine compact ").unwrap_or_else(|| panic!("{why}"));
+            node.compact(advice.split_once(')').unwrap().0.parse().unwrap()).await.unwrap();
+            eventually(request).await;
+            has_compacted = true;
+        }
+        assert!(node.get(key.clone()).await.unwrap().value.is_none());
+    }
+    has_compacted
+}
