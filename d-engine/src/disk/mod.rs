@@ -66,7 +66,8 @@ pub(crate) struct Disk {
     /// Entries of consecutive writes, appended by one call.
     appended: Vec<Entry>,
     appended_len: usize,
-    unflushed: bool,
+    /// The time spent on writes since the last flush, if there were any.
+    unflushed: Option<Duration>,
     /// The entry at which the log ends once it is flushed, if that has changed.
     last: Option<LogId>,
     progress_refreshed: Instant,
@@ -90,7 +91,7 @@ impl Disk {
             runtime,
             appended: Vec::new(),
             appended_len: 0,
-            unflushed: false,
+            unflushed: None,
             last: None,
             progress_refreshed: Instant::now(),
             work,
@@ -169,9 +170,9 @@ impl Disk {
                 Some(from) => {
                     self.append(space)?;
                     journal.progress.note_truncation(from);
-                    let replace = || self.log.replace_from(from, write.entries.clone());
-                    self.wait_for(space, || self.runtime.block_on(replace()))?;
-                    self.unflushed = true;
+                    self.write(space, |disk| {
+                        disk.runtime.block_on(disk.log.replace_from(from, write.entries.clone()))
+                    })?;
                 }
                 None => self.gather(write.entries, space)?,
             }
@@ -202,24 +203,33 @@ impl Disk {
     fn append(&mut self, space: &Space<'_>) -> Result<(), Error> {
         if !self.appended.is_empty() {
             self.appended_len = 0;
-            self.unflushed = true;
             let entries = std::mem::take(&mut self.appended);
-            let start = self.log.is_write_durable().then(Instant::now);
-            // Of each entry only the handle is copied.
-            self.wait_for(space, || self.runtime.block_on(self.log.persist_entries(entries.clone())))?;
-            if let Some(start) = start {
-                self.work.syncs.record(start.elapsed());
-            }
+            // Cloning an entry does not copy its data.
+            self.write(space, |disk| disk.runtime.block_on(disk.log.persist_entries(entries.clone())))?;
         }
+        Ok(())
+    }
+
+    /// Times a write as part of the next flush, because a store may commit in either call.
+    fn write(&mut self, space: &Space<'_>, write: impl Fn(&Self) -> Result<(), Error>) -> Result<(), Error> {
+        let mut start = Instant::now();
+        self.wait_for(space, || {
+            // Waiting for space or for a server is not latency.
+            start = Instant::now();
+            write(self)
+        })?;
+        *self.unflushed.get_or_insert_default() += start.elapsed();
         Ok(())
     }
 
     fn flush(&mut self, space: &Space<'_>) -> Result<(), Error> {
         self.append(space)?;
-        if std::mem::take(&mut self.unflushed) && !self.log.is_write_durable() {
+        if let Some(writing) = self.unflushed.take() {
             let start = Instant::now();
-            self.wait_for(space, || self.runtime.block_on(self.log.flush()))?;
-            self.work.syncs.record(start.elapsed());
+            if !self.log.is_write_durable() {
+                self.wait_for(space, || self.runtime.block_on(self.log.flush()))?;
+            }
+            self.work.syncs.record(writing + start.elapsed());
         }
         if let Some(last) = self.last.take() {
             space.events.journal().progress.note_durable(last);

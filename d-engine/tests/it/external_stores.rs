@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use d_engine::archive::{Archive, SaveOptions, save};
 use d_engine::mem::{MemKvStore, MemLogStore, MemStorageEngine};
@@ -16,6 +17,7 @@ use d_engine::storage::{
 };
 use d_engine::{KvCommand, Node, NodeBuilder, NodeConfig, file_stores};
 
+use crate::support::faulty::{Fault, FaultyEngine, Step};
 use crate::support::ready;
 
 type Schema = (Arc<MemStorageEngine>, MemKvStore);
@@ -284,5 +286,30 @@ async fn the_default_read_limited_reads_in_batches_that_fit_the_limit() {
         let count = (limit / size).max(1);
         assert_eq!(log.read_limited(1..=5000, limit).await.unwrap(), entries[..count]);
         assert!(log.1.lock().unwrap().iter().sum::<usize>() <= count + 1);
+    }
+}
+
+/// Delays one step by 40 ms.
+struct Slow(Step);
+
+impl Fault for Slow {
+    fn at(&self, step: Step) -> Result<()> {
+        if step == self.0 {
+            std::thread::sleep(Duration::from_millis(40));
+        }
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_sync_latency_includes_a_commit_in_either_the_append_or_the_flush() {
+    for step in [Step::Append, Step::SyncLog] {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Arc::new(FaultyEngine { engine: MemStorageEngine::new(), fault: Arc::new(Slow(step)) });
+        let node = ready(Node::builder(NodeConfig::for_dir(dir.path())).storage_engine(engine)).await;
+        node.put("key", "value").await.unwrap();
+        let median = node.status().sync_micros_p50.unwrap();
+        assert!(median >= 20_000, "{step:?}: {median} µs");
+        node.shutdown().await.unwrap();
     }
 }
