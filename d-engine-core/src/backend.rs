@@ -5,6 +5,7 @@ use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
 
+use crate::size::{UNITS, parse_with_unit};
 use crate::{Error, KvStore, Result, StorageEngine};
 
 /// A named kind of storage for a node's log and key-value data.
@@ -58,6 +59,15 @@ pub trait Backend: 'static {
     /// After [`Error::Corrupt`], the node moves the directory aside, calls this method again, and rebuilds
     /// the data from its snapshot and log. Any other error prevents the node from starting.
     fn open_data(dir: &Path, options: &BackendOptions) -> Result<Self::Data>;
+
+    /// Validates the backend's [own options](Self::OPTIONS), without any I/O. `config check` and `serve --check` call this, and so
+    /// does the node before it opens a store. Implement it if the backend has options; the default accepts any values.
+    ///
+    /// # Errors
+    /// Return `Invalid`, naming the option, if a value is wrong or a required one is missing. The methods of [`BackendOptions`] do so.
+    fn check_options(_options: &BackendOptions) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// Declares one of a backend's [own options](Backend::OPTIONS).
@@ -131,6 +141,18 @@ impl BackendOptions {
         let invalid =
             |_| Error::invalid(format!("storage.options.{name} is not a valid {}", std::any::type_name::<T>()));
         self.get(name).map(|value| value.parse().map_err(invalid)).transpose()
+    }
+
+    /// Parses a size, if the option is set: a number of bytes, or a number with a unit, such as `64MiB`.
+    ///
+    /// # Errors
+    /// Returns `Invalid` if the value is not a size.
+    pub fn size(&self, name: &str) -> Result<Option<u64>> {
+        let Some(value) = self.get(name) else { return Ok(None) };
+        let bytes = value.trim().parse().ok().or_else(|| parse_with_unit(value, UNITS));
+        bytes.map(Some).ok_or_else(|| {
+            Error::invalid(format!("storage.options.{name} must be a number of bytes, or a size such as \"64MiB\""))
+        })
     }
 
     /// Sets one of the backend's own options, to open a store without a node.

@@ -17,6 +17,8 @@ mod in_memory;
 mod kv_engine;
 mod kv_store;
 mod scrub;
+#[doc(hidden)]
+pub mod size;
 mod state_machine;
 mod storage;
 mod store_limits;

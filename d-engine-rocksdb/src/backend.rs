@@ -38,4 +38,8 @@ impl Backend for RocksDb {
         let cache_bytes = usize::try_from(options.cache_bytes).unwrap_or(usize::MAX);
         RocksKvStore::open_tuned(dir, cache_bytes, options)
     }
+
+    fn check_options(options: &BackendOptions) -> Result<()> {
+        crate::tuning::apply(rocksdb::Options::default(), options).map(drop)
+    }
 }

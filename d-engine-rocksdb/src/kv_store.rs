@@ -77,7 +77,7 @@ impl RocksKvStore {
 
     pub(crate) fn open_tuned(dir: &Path, cache_bytes: usize, given: &BackendOptions) -> Result<Self> {
         let options = options::data(cache_bytes, given)?;
-        let write_buffer_bytes = given.parse(crate::tuning::WRITE_BUFFER_SIZE)?.unwrap_or(options::WRITE_BUFFER as u64);
+        let write_buffer_bytes = given.size(crate::tuning::WRITE_BUFFER_SIZE)?.unwrap_or(options::WRITE_BUFFER as u64);
         Directory::open(dir, Content::Data, |directory| Self::open_in(directory, options, write_buffer_bytes))
     }
 

@@ -19,6 +19,7 @@ pub struct AnyBackend {
     pub rebuilds_data_after_crash: bool,
     pub keeps_data_in_memory: bool,
     pub options: &'static [BackendOption],
+    pub check_options: fn(&BackendOptions) -> Result<()>,
     pub open_log: fn(&Path, &BackendOptions) -> Result<Storage>,
     pub open_data: fn(&Path, &BackendOptions) -> Result<Arc<dyn KvStore>>,
 }
@@ -40,6 +41,7 @@ impl AnyBackend {
             rebuilds_data_after_crash: B::REBUILDS_DATA_AFTER_CRASH,
             keeps_data_in_memory: B::KEEPS_DATA_IN_MEMORY,
             options: B::OPTIONS,
+            check_options: check_options::<B>,
             open_log: |dir, options| {
                 let log = open::<B, _>(B::open_log, dir, options)?;
                 let mut storage = Storage::of(&log);
@@ -94,16 +96,21 @@ const fn are_option_names(options: &[BackendOption]) -> bool {
     rest.is_empty() && !first.name.is_empty() && are_option_names(others)
 }
 
-/// Opens a store, whose errors and panics may quote its secret options from then on.
 fn open<B: Backend, S>(
     open_store: fn(&Path, &BackendOptions) -> Result<S>,
     dir: &Path,
     options: &BackendOptions,
 ) -> Result<S> {
+    check_options::<B>(options)?;
+    open_store(dir, options).map_err(without_secrets)
+}
+
+/// Passes the options to a backend, whose errors and panics may quote the secret ones from then on.
+fn check_options<B: Backend>(options: &BackendOptions) -> Result<()> {
     for BackendOption { name, .. } in B::OPTIONS.iter().filter(|option| option.is_secret) {
         register_secret(name, options.get(name).unwrap_or_default());
     }
-    open_store(dir, options).map_err(without_secrets)
+    B::check_options(options).map_err(without_secrets)
 }
 
 /// Removes the secrets from an error that is returned to the program, which may print its fields and sources too.

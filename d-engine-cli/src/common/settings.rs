@@ -24,15 +24,13 @@ impl OptionArguments {
     pub(crate) fn load(&self, engine: Engine) -> Result<StorageOptions, Failure> {
         let file = path(self.config.clone());
         let options = StorageOptions::load(file.as_deref(), environment(), self.settings.clone()).map_err(refusal)?;
-        check_options(&options, engine).map(|()| options)
+        // The values are checked when a store is opened, because some commands work without one.
+        engine.backend().map_or(Ok(()), |backend| options.check(backend)).map_err(refusal)?;
+        Ok(options)
     }
 }
 
-pub(crate) fn check_options(options: &StorageOptions, engine: Engine) -> Result<(), Failure> {
-    engine.backend().map_or(Ok(()), |backend| options.check(backend)).map_err(refusal)
-}
-
-fn refusal(errors: ConfigErrors) -> Failure {
+pub(crate) fn refusal(errors: ConfigErrors) -> Failure {
     Failure::usage(errors).next("d-engine config explain storage.options")
 }
 

@@ -122,3 +122,12 @@ fn a_start_is_checked_without_starting_or_making_anything() {
     fs::write(data.join("log/hard_state"), "damaged").unwrap();
     check(&data, &free_address(), &[]).failed(1, "hard_state");
 }
+
+#[cfg(feature = "rocksdb")]
+#[test]
+fn the_values_of_the_options_of_rocksdb_are_checked() {
+    let check = |option| run(&["config", "check", "--set", "storage.engine=rocksdb", "--set", option]);
+    check("storage.options.write_buffer_size=64MiB").ok();
+    check("storage.options.write_buffer_size=64MB").failed(2, "write_buffer_size must be a number of bytes");
+    check("storage.options.compression=gzip").failed(2, "compression must be none, lz4 or zstd");
+}

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use d_engine_core::BackendOptions;
+use d_engine_core::{BackendOptions, Error};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::value::{SettingValue, Value, quoted};
-use super::{ConfigErrors, ConfigProblem, Engine};
+use super::{ConfigErrors, ConfigProblem, Engine, StorageSection};
 use crate::backend::AnyBackend;
 
 pub(super) const OPTIONS: &str = "storage.options";
@@ -57,6 +57,21 @@ impl StorageOptions {
             _ => return Err("must be a quoted string, an integer, true or false".to_owned()),
         }
         Ok(())
+    }
+}
+
+impl StorageSection {
+    /// Refuses the options with which `backend` could not open its stores: unknown names, wrong values and missing ones.
+    #[doc(hidden)]
+    pub fn check_options(&self, backend: AnyBackend) -> Result<(), ConfigErrors> {
+        self.options.check(backend)?;
+        (backend.check_options)(&self.backend_options()).map_err(|error| {
+            let why = match error {
+                Error::Invalid { why } => why,
+                other => other.to_string(),
+            };
+            ConfigErrors::new(vec![ConfigProblem::new("", why)])
+        })
     }
 }
 

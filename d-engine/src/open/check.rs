@@ -43,6 +43,7 @@ fn directory(parts: &Parts, config: &NodeConfig) -> Result<(), StartupError> {
         return Ok(());
     }
     let backend = parts.admit(config)?;
+    config.storage.check_options(backend)?;
     if backend.is_volatile {
         return Ok(());
     }

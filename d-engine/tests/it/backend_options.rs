@@ -29,6 +29,13 @@ impl Backend for Guarded {
     fn open_data(_: &Path, options: &BackendOptions) -> Result<Self::Data> {
         options.parse::<u8>("pool").map(|_| MemKvStore::new())
     }
+
+    fn check_options(options: &BackendOptions) -> Result<()> {
+        match options.require("password")? {
+            password if password.contains('!') => Err(Error::invalid(format!("{password} is malformed"))),
+            _ => options.parse::<u8>("pool").map(drop),
+        }
+    }
 }
 
 #[test]
@@ -106,4 +113,35 @@ fn missing_unknown_and_invalid_options_are_refused_by_name() {
         assert!(error.contains(expected) && !error.contains(SECRET), "{error}");
     }
     open(&[("password", SECRET), ("pool", "4")]).unwrap();
+}
+
+#[tokio::test]
+async fn the_check_refuses_the_same_options_as_the_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let builder = |options: &[(&str, &str)]| {
+        let config = NodeConfig::for_dir(dir.path());
+        let config = options.iter().fold(config, |config, (name, value)| config.backend_option(*name, *value));
+        Node::builder(config).backend::<Guarded>()
+    };
+    assert!(builder(&[("password", SECRET)]).check().await.is_empty());
+    for (options, expected) in [
+        (&[][..], "storage.options.password is required"),
+        (&[("password", "sesame!91")], "is malformed"),
+        (&[("password", SECRET), ("pool", "256")], "storage.options.pool is not a valid u8"),
+    ] {
+        for error in [builder(options).check().await.remove(0), builder(options).start().await.unwrap_err()] {
+            let error = format!("{error} {error:?}");
+            assert!(error.contains(expected) && !error.contains("sesame"), "{error}");
+        }
+    }
+}
+
+#[test]
+fn a_size_takes_the_units_of_the_other_settings() {
+    let size = |value| BackendOptions::default().with("buffer", value).size("buffer");
+    assert_eq!(["4096", "4KiB", " 4 kib "].map(|value| size(value).unwrap()), [Some(4096); 3]);
+    for wrong in ["", "-1", "4MB", "99999999TiB"] {
+        assert!(size(wrong).unwrap_err().to_string().contains("storage.options.buffer must be"));
+    }
+    assert_eq!(BackendOptions::default().size("buffer").unwrap(), None);
 }

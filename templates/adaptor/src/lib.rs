@@ -39,6 +39,10 @@ impl Backend for MyBackend {
         store.has_metrics = options.parse("metrics")?.unwrap_or(true); // from storage.options
         Ok(store)
     }
+
+    fn check_options(options: &BackendOptions) -> Result<()> {
+        options.parse::<bool>("metrics").map(drop)
+    }
 }
 
 /// A key-value store in a directory. A node has one for its log and one for its data.

@@ -9,7 +9,7 @@ use super::Layers;
 use crate::common::failure::Failure;
 use crate::common::input::quoted;
 use crate::common::output::{print, print_error};
-use crate::common::settings::check_options;
+use crate::common::settings::refusal;
 
 /// Validates a configuration and reports all unknown keys, invalid values and conflicting settings
 ///
@@ -36,7 +36,9 @@ pub(super) fn check(arguments: Check) -> Result<(), Failure> {
     let (config, keys) =
         Layers { config: file, ..layers }.load().map_err(|errors| Failure::usage(errors).next(next))?;
     let engine = config.storage.engine.or_else(|| d_engine::engine_of(&config.node.data_dir).ok().flatten());
-    check_options(&config.storage.options, engine.unwrap_or_else(crate::program::default_engine))?;
+    if let Some(backend) = engine.unwrap_or_else(crate::program::default_engine).backend() {
+        config.storage.check_options(backend).map_err(refusal)?;
+    }
     config.warnings().iter().for_each(|warning| print_error(format_args!("WARNING: {warning}")));
     let set = |wanted: fn(&Origin) -> bool| keys.iter().filter(|key| wanted(&key.origin)).count();
     let (in_file, elsewhere) = (

@@ -1,5 +1,7 @@
 //! Units of numeric settings: their names, and values such as `16MiB` or `2s`.
 
+use d_engine_core::size::{UNITS as SIZES, parse_with_unit};
+
 /// What a number counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::config) enum Unit {
@@ -10,8 +12,6 @@ pub(in crate::config) enum Unit {
     PartsPerMillion,
 }
 
-/// Endings of texts with a number of bytes, from the largest.
-const SIZES: &[(&str, u64)] = &[("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 /// Endings of texts with a time, and how many milliseconds they are, from the longest.
 const TIMES: &[(&str, u64)] = &[("h", 3_600_000), ("min", 60_000), ("ms", 1), ("s", 1000)];
 
@@ -45,10 +45,7 @@ impl Unit {
             Self::Bytes | Self::BytesPerSecond => (SIZES, 1),
             Self::PartsPerMillion => return None,
         };
-        let text = text.trim();
-        let (number, ending) = text.split_at(text.find(|char: char| char.is_ascii_alphabetic())?);
-        let (_, times) = endings.iter().find(|(name, _)| name.eq_ignore_ascii_case(ending))?;
-        let all = number.trim().parse::<u64>().ok()?.checked_mul(*times)?;
+        let all = parse_with_unit(text, endings)?;
         all.is_multiple_of(divisor).then(|| all / divisor)
     }
 
