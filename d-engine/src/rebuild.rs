@@ -21,6 +21,7 @@ use d_engine_core::{
 };
 use tokio::runtime::Handle;
 
+use crate::apply::last_applied::{generate_snapshot, with_term};
 use crate::backend::Storage;
 use crate::data_dir::machine_name;
 use crate::data_dir::restore_marker::{self, RESTORING};
@@ -289,10 +290,10 @@ impl Making<'_> {
         snapshots.newest().ok_or_else(|| Error::invalid("the snapshot is missing from the snapshot store"))
     }
 
-    /// Takes a snapshot of the present state, and returns its last entry.
-    fn take_snapshot(&self, snapshots: &SnapshotStore) -> Result<LogId, Error> {
-        let at = self.stores.machine.last_applied();
-        let sum = self.runtime.block_on(self.stores.machine.generate_snapshot_data(snapshots.begin_build()?, at))?;
+    /// Takes a snapshot of the present state, and returns its last entry: `applied`, unless the state was adjusted.
+    fn take_snapshot(&self, snapshots: &SnapshotStore, applied: LogId) -> Result<LogId, Error> {
+        let at = with_term(&*self.stores.machine, applied);
+        let sum = self.runtime.block_on(generate_snapshot(&*self.stores.machine, &snapshots.begin_build()?, at))?;
         self.keep(snapshots, at, sum).map(|_| at)
     }
 
@@ -339,7 +340,7 @@ impl Making<'_> {
         machine.flush()?;
         self.runtime.block_on(log.purge(at))?;
         self.runtime.block_on(log.flush())?;
-        let (purged, last, applied) = (log.purged(), log.last_index(), machine.last_applied());
+        let (purged, last, applied) = (log.purged(), log.last_index(), with_term(&**machine, at));
         if (purged, last, applied) != (at, at.index, at) {
             return Err(Error::invalid(format!(
                 "the last purged entry ({purged}), the last log index ({last}) and the last applied entry ({applied}) \

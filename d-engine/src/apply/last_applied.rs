@@ -1,10 +1,12 @@
-//! Advances `last_applied` for a state machine whose `apply` does not, so that a restart does not repeat its commands.
+//! Maintains `last_applied` for a state machine that does not advance it, or that stores it without a term.
 
+use std::path::{Path, PathBuf};
 use std::sync::Once;
 
-use d_engine_core::{Entry, Error, LogId, StateMachine};
+use d_engine_core::{Entry, Error, LogId, LogSummary, SnapshotChecksum, SnapshotMetadata, StateMachine};
 
 use super::machine::built_in;
+use crate::util::fs::entries;
 
 /// Applies commands outside a running node. Blocks.
 pub(crate) async fn apply_and_advance(machine: &dyn StateMachine, commands: Vec<Entry>) -> Result<(), Error> {
@@ -52,4 +54,58 @@ pub(super) fn advance(machine: &dyn StateMachine, applied: LogId) -> Result<(), 
         });
     }
     Ok(())
+}
+
+/// Returns `last_applied`. If the state machine stores only an index, and `known` has that index, this supplies the term.
+pub(crate) fn with_term(machine: &dyn StateMachine, known: LogId) -> LogId {
+    let own = machine.last_applied();
+    if stands_for(machine, own, known) { known } else { own }
+}
+
+/// Like [`with_term`], with the term that the log has at that index.
+pub(crate) fn with_term_from_log(machine: &dyn StateMachine, log: &LogSummary) -> LogId {
+    let index = machine.last_applied().index;
+    let run = log.runs.iter().rfind(|run| run.index <= index);
+    with_term(machine, run.map_or(log.purged, |run| LogId::new(run.term, index)))
+}
+
+/// Whether the ID that a state machine has `reported` means `entry`. A machine that stores no term reports 0 or 1; any other term
+/// that differs is evidence of another history.
+pub(super) fn stands_for(machine: &dyn StateMachine, reported: LogId, entry: LogId) -> bool {
+    reported == entry || reported.index == entry.index && reported.term <= 1 && !machine.is_key_value()
+}
+
+/// Writes a snapshot of the current state, whose last command is `at`.
+pub(crate) async fn generate_snapshot(
+    machine: &dyn StateMachine,
+    dir: &Path,
+    at: LogId,
+) -> Result<SnapshotChecksum, Error> {
+    let generated = machine.generate_snapshot_data(dir.to_path_buf(), at).await;
+    let own = machine.last_applied();
+    // A machine may store `at` in the file, so it gets the real term first. It may also refuse any ID but its own.
+    if generated.is_err() && own != at && stands_for(machine, own, at) && entries(dir)?.is_empty() {
+        return machine.generate_snapshot_data(dir.to_path_buf(), own).await;
+    }
+    generated
+}
+
+/// Installs a snapshot, and moves `last_applied` to its last entry.
+pub(crate) async fn install_snapshot(
+    machine: &dyn StateMachine,
+    metadata: &SnapshotMetadata,
+    path: PathBuf,
+) -> Result<(), Error> {
+    machine.apply_snapshot_from_file(metadata, path).await?;
+    follow_snapshot(machine, metadata.last_included)
+}
+
+/// Moves `last_applied` to the last entry of the snapshot that was just installed. Blocks.
+pub(crate) fn follow_snapshot(machine: &dyn StateMachine, at: LogId) -> Result<(), Error> {
+    if machine.is_key_value() || machine.last_applied().index == at.index {
+        return Ok(());
+    }
+    // Other kinds of error would mean that the old state is intact.
+    advance(machine, at)
+        .map_err(|error| Error::backend(format!("persist_last_applied failed after a snapshot: {error}")))
 }

@@ -15,6 +15,7 @@ use d_engine_raft::{Input, Rejection};
 use tokio::runtime::Handle;
 
 use crate::SnapshotSection;
+use crate::apply::last_applied::{generate_snapshot, install_snapshot, stands_for};
 use crate::apply::{ApplyJob, ApplyQueue};
 use crate::event_loop::{EventLoop, Freshness, Refusal, ReplySender};
 use crate::host::memory;
@@ -383,11 +384,11 @@ impl Snapshots {
 
     /// Writes the view's contents on a background thread.
     fn write_on_thread(&mut self, view: Box<dyn SnapshotView>, label: Label) -> Result<(), Error> {
-        let at = view.last_applied();
-        if at != label.at {
+        let at = label.at;
+        if !stands_for(&*self.machine, view.last_applied(), at) {
             return Err(Error::invalid(format!(
-                "the state machine's snapshot view is at entry {at}, but the last applied entry is {}",
-                label.at
+                "the state machine's snapshot view is at entry {}, but the last applied entry is {at}",
+                view.last_applied()
             )));
         }
         let (store, machine) = (Arc::clone(&self.store), Arc::clone(&self.machine));
@@ -429,7 +430,7 @@ impl Snapshots {
     /// Writes the current state on this thread. No entries are applied meanwhile.
     fn write_now(&self, label: Label) -> Result<(), Error> {
         let sum = self.store.build(self.machine.is_key_value(), |dir| {
-            self.runtime.block_on(self.machine.generate_snapshot_data(dir.to_path_buf(), label.at))
+            self.runtime.block_on(generate_snapshot(&*self.machine, dir, label.at))
         })?;
         self.store.keep_built(label.at, configuration_of(&label)?, sum, None)?;
         flush_data_on_disk(&*self.machine);
@@ -496,7 +497,7 @@ impl Snapshots {
         }
         self.machine.set_cluster(record.metadata.cluster);
         let loading = is_in_place.then(|| self.store.begin_loading());
-        self.runtime.block_on(self.machine.apply_snapshot_from_file(&record.metadata, path))?;
+        self.runtime.block_on(install_snapshot(&*self.machine, &record.metadata, path))?;
         drop(loading);
         self.store.installed(at);
         let installing_ms = milliseconds(begun.elapsed());

@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 use super::recovery::Stores;
 use crate::NodeConfig;
 use crate::apply::access_floor::{AccessFloor, Floor};
-use crate::apply::last_applied::apply_unanswered;
+use crate::apply::last_applied::{apply_unanswered, with_term_from_log};
 use crate::damage::Stage;
 use crate::util::threads::catch;
 
@@ -40,7 +40,7 @@ pub(super) fn restore(
     }
     if let Floor::At { entry, .. } = floor.awaited() {
         replay(stores.log, stores.machine, entry, config.storage.read_chunk_bytes, runtime);
-        restored.last_applied = stores.machine.last_applied();
+        restored.last_applied = with_term_from_log(stores.machine, &restored.log);
     }
     // An older release may have applied changes without recording them.
     floor.follow(cluster, restored.last_applied, stores.machine.access_control());

@@ -11,6 +11,7 @@ use tokio::runtime::Handle;
 
 use super::belonging::claim_state;
 use crate::apply::access_floor::AccessFloor;
+use crate::apply::last_applied::{follow_snapshot, install_snapshot, with_term_from_log};
 use crate::apply::snapshots::Label;
 use crate::damage::{Marker, Stage, reached, unless_panic};
 use crate::data_dir::{cluster_id, machine_name, traces};
@@ -157,7 +158,7 @@ fn restore(
             snapshots.discard(at, false);
         }
     }
-    restored.last_applied = machine.last_applied();
+    restored.last_applied = with_term_from_log(machine, &restored.log);
     // The machine's last writes before a crash may be lost, and the log that would give them again purged. Unless the newest snapshot
     // reaches the purge boundary, the start is then refused.
     let purged = restored.log.purged.index;
@@ -170,7 +171,8 @@ fn restore(
         );
         // The snapshot stays until a newer one exists, so the next start can do the same.
         install(machine, &record, &path, false, runtime)?;
-        restored.last_applied = machine.last_applied();
+        // A custom state machine in memory may have no marker at all.
+        restored.last_applied = if machine.is_key_value() { machine.last_applied() } else { record.at() };
     }
     let Some(record) = snapshots.newest() else { return Ok(restored) };
     restored.snapshot = Some((record.at(), record.metadata.membership.clone()));
@@ -179,7 +181,7 @@ fn restore(
 
 /// Installs the snapshot that is marked; false: the machine refuses the file, and its old state stays.
 fn install_marked(machine: &dyn StateMachine, record: &Record, path: PathBuf, runtime: &Handle) -> Result<bool, Error> {
-    match runtime.block_on(machine.apply_snapshot_from_file(&record.metadata, path)) {
+    match runtime.block_on(install_snapshot(machine, &record.metadata, path)) {
         Ok(()) => Ok(true),
         Err(error @ (Error::Corrupt { .. } | Error::Invalid { .. } | Error::Unsupported { .. })) => {
             tracing::error!(%error, "failed to install a received snapshot; keeping the previous state");
@@ -212,7 +214,7 @@ fn install(
         false => machine.reload_snapshot(&record.metadata, path.to_path_buf()),
     };
     let Err(error) = runtime.block_on(installing) else {
-        return Ok(());
+        return follow_snapshot(machine, record.at());
     };
     let mut sum = d_engine_core::snapshot::ChecksumWriter::new(std::io::sink());
     let is_intact = match std::fs::File::open(path).and_then(|mut file| std::io::copy(&mut file, &mut sum)) {

@@ -21,6 +21,8 @@ use super::replace::{self, Replacement};
 use super::replay::{Replayer, export, snapshot_of};
 use super::scratch::Scratch;
 use super::{Making, NodeStores, OpenStores, Position, RebuildError, Revisions, abandon, blocking};
+use crate::apply::last_applied::{install_snapshot, with_term_from_log};
+use crate::apply::snapshots::Label;
 use crate::data_dir::restore_marker::{self, REPLACED, RESTORING};
 use crate::data_dir::{machine_name, traces};
 use crate::error::StartupStep;
@@ -147,24 +149,25 @@ impl Survivor {
         };
         let parts = Stores { log: &**log, meta: &**meta, machine: &**machine, is_volatile: false };
         let config = NodeConfig::new(identity.node, &dir);
-        let (membership, applied_configuration, names) = match recover(&config, parts, &BootClock, runtime) {
+        let (membership, label, names) = match recover(&config, parts, &BootClock, runtime) {
             Ok(recovered) => {
                 let membership = recovered.core.status(BootClock.now()).membership;
-                (Some(membership), recovered.applied.configuration, recovered.names)
+                (Some(membership), recovered.applied, recovered.names)
             }
             Err(StartupError::Directory(StartError::SnapshotLost { .. } | StartError::NoMembership)) => {
                 // The failure has stopped the state machine, which can be started only once.
                 drop(stores);
                 stores = open(&dir).map_err(StartupStep::OpeningDirectory.failed())?;
                 stores.machine.start().map_err(StartupStep::StartingMachine.failed())?;
-                let (membership, configuration) = without_snapshot(&config, &stores, hard_state, runtime)?;
-                (membership, Some(Arc::new(configuration)), machine_name::of(&dir, &*stores.machine)?)
+                let (membership, label) = without_snapshot(&config, &stores, hard_state, runtime)?;
+                (membership, label, machine_name::of(&dir, &*stores.machine)?)
             }
             Err(error) => return Err(error.into()),
         };
         let is_membership_lost = membership.is_none();
         let membership = membership.unwrap_or_else(|| salvage::unknown(Some(identity)));
-        let (log, applied) = (&stores.log, stores.machine.last_applied());
+        let Label { at: applied, configuration: applied_configuration } = label;
+        let log = &stores.log;
         let index = log.last_index();
         let last = match runtime.block_on(log.entry(index)) {
             Ok(Some(entry)) => entry.id(),
@@ -265,7 +268,15 @@ impl Survivor {
             Some((_, scratch, _)) => scratch.subdirectory("result")?,
             None => self.dir.join("snapshots").join("building"),
         };
-        snapshot_of(self.machine(), &self.runtime, &configuration.membership, place, self.node(), self.names.clone())
+        snapshot_of(
+            self.machine(),
+            self.applied,
+            &self.runtime,
+            &configuration.membership,
+            place,
+            self.node(),
+            self.names.clone(),
+        )
     }
 
     fn machine(&self) -> &dyn StateMachine {
@@ -347,12 +358,12 @@ impl Survivor {
         if self.applied.index > 0 {
             self.hand_over(&snapshots.begin_build()?, membership, &*machine)?;
         }
-        self.apply_rest(Arc::clone(&machine))?;
+        let applied = self.apply_rest(Arc::clone(&machine))?;
         if found != Position::default() && self.archive.is_none() && machine.last_applied().index > 0 {
             // Only the log is about to be overwritten, so the archive includes its entries.
             let (place, names) = (snapshots.begin_build()?, self.names.clone());
             self.save_archive(
-                snapshot_of(&*machine, runtime, &self.membership, place, self.node(), names)?,
+                snapshot_of(&*machine, applied, runtime, &self.membership, place, self.node(), names)?,
                 membership.cluster,
             )?;
         }
@@ -360,7 +371,7 @@ impl Survivor {
         if machine.last_applied().index == 0 {
             return Err(Error::invalid("nothing was ever written to this cluster; bootstrap a new cluster instead"));
         }
-        let at = making.take_snapshot(&snapshots)?;
+        let at = making.take_snapshot(&snapshots, applied)?;
         drop((snapshots, machine));
         making.finish(at, self.term.max(self.last.term), &self.names.state_machine)?;
         Ok(at)
@@ -384,13 +395,13 @@ impl Survivor {
 
     /// Moves the applied state to another state machine. The old one is closed first, so that only one state is in memory.
     fn hand_over(&mut self, dir: &Path, membership: &Membership, to: &dyn StateMachine) -> Result<(), Error> {
-        let (metadata, path) = export(self.machine(), &self.runtime, membership, dir)?;
+        let (metadata, path) = export(self.machine(), self.applied, &self.runtime, membership, dir)?;
         self.close_machine()?;
-        self.runtime.block_on(to.apply_snapshot_from_file(&metadata, path))
+        self.runtime.block_on(install_snapshot(to, &metadata, path))
     }
 
-    /// Applies what the log holds beyond the applied state.
-    fn apply_rest(&self, machine: Arc<dyn StateMachine>) -> Result<(), Error> {
+    /// Applies what the log holds beyond the applied state, and returns the last command.
+    fn apply_rest(&self, machine: Arc<dyn StateMachine>) -> Result<LogId, Error> {
         let mut replayer = Replayer::new(machine, self.runtime.clone(), self.applied, self.membership.clone());
         while replayer.last.index < self.last.index {
             let next = replayer.last.index + 1;
@@ -403,7 +414,7 @@ impl Survivor {
             }
             replayer.apply(entries)?;
         }
-        Ok(())
+        Ok(replayer.applied)
     }
 
     /// Closes the old directory; from here on no node starts in it.
@@ -431,21 +442,23 @@ impl std::fmt::Debug for Survivor {
 }
 
 /// Checks that the state and the log fit together although the snapshot is gone. Returns the log's latest membership, if it has one,
-/// and the configuration for the applied state.
+/// and the label of the applied state.
 fn without_snapshot(
     config: &NodeConfig,
     stores: &NodeStores,
     hard_state: Option<HardState>,
     runtime: &Handle,
-) -> Result<(Option<Membership>, Configuration), StartupError> {
+) -> Result<(Option<Membership>, Label), StartupError> {
     let log = runtime.block_on(stores.log.summary()).map_err(StartupStep::ReadingLog.failed())?;
-    let (last_applied, latest) = (stores.machine.last_applied(), log.memberships.last().map(|(_, it)| it.clone()));
+    let last_applied = with_term_from_log(&*stores.machine, &log);
+    let latest = log.memberships.last().map(|(_, it)| it.clone());
     let known = log.memberships.iter().rfind(|(index, _)| *index <= last_applied.index).or(log.memberships.first());
     let membership =
         known.map_or_else(|| salvage::unknown(hard_state.and_then(|it| it.identity)), |(_, it)| it.clone());
     let snapshot = Some((log.purged, membership.clone()));
     Restored { hard_state, log, last_applied, snapshot }.check(&config.raft_config())?;
-    Ok((latest, Configuration { index: last_applied.index, membership }))
+    let configuration = Configuration { index: last_applied.index, membership };
+    Ok((latest, Label { at: last_applied, configuration: Some(Arc::new(configuration)) }))
 }
 
 /// Reopens a recovered directory, because stores that are named after their path have not moved with it.

@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 use super::scratch::Scratch;
 use super::{NodeStores, RebuildError, blocking};
 use crate::NodeId;
-use crate::apply::last_applied::apply_and_advance;
+use crate::apply::last_applied::{apply_and_advance, generate_snapshot, install_snapshot};
 use crate::data_dir::machine_name;
 use crate::snapshots::archive::{Archive, ArchiveHead, SaveOptions, check_place, save};
 use crate::snapshots::store::{Configuration, SnapshotStore, settle_data};
@@ -117,7 +117,7 @@ impl Loaded {
         }
         let file = scratch.subdirectory("base").map_err(failed)?.join("snapshot.bin");
         base.extract(&file).map_err(failed)?;
-        match runtime.block_on(stores.machine.apply_snapshot_from_file(&head.metadata, file.clone())) {
+        match runtime.block_on(install_snapshot(&*stores.machine, &head.metadata, file.clone())) {
             // The checksums show that these are the bytes that some state machine wrote.
             Err(Error::Corrupt { .. }) if head.names.is_none() => return Err(other_machine(base, UNNAMED_MACHINE)),
             installed => installed.map_err(failed)?,
@@ -130,9 +130,9 @@ impl Loaded {
     }
 
     fn into_snapshot(self) -> Result<Box<dyn SnapshotSource>, Error> {
-        let Replayer { machine, runtime, membership, .. } = &self.replayer;
+        let Replayer { machine, runtime, membership, applied, .. } = &self.replayer;
         let place = self.scratch.subdirectory("result")?;
-        let snapshot = snapshot_of(&**machine, runtime, membership, place, self.node, self.names.clone())?;
+        let snapshot = snapshot_of(&**machine, *applied, runtime, membership, place, self.node, self.names.clone())?;
         machine.stop()?;
         Ok(snapshot)
     }
@@ -144,6 +144,8 @@ pub(super) struct Replayer {
     runtime: Handle,
     /// The entry that the state machine had applied at the beginning.
     base: LogId,
+    /// The last command.
+    pub(super) applied: LogId,
     /// The last entry of any kind.
     pub(super) last: LogId,
     /// The membership at the last command, which is the one that belongs in a snapshot.
@@ -155,7 +157,7 @@ pub(super) struct Replayer {
 impl Replayer {
     /// Continues after `base`, the state machine's last applied entry, at which the cluster had `membership`.
     pub(super) fn new(machine: Arc<dyn StateMachine>, runtime: Handle, base: LogId, membership: Membership) -> Self {
-        Self { machine, runtime, base, last: base, membership, later_membership: None }
+        Self { machine, runtime, base, applied: base, last: base, membership, later_membership: None }
     }
 
     /// Applies the next entries. Blocks.
@@ -174,6 +176,7 @@ impl Replayer {
                     if let Some(membership) = self.later_membership.take() {
                         self.membership = membership;
                     }
+                    self.applied = entry.id();
                     commands.push(entry);
                 }
             }
@@ -226,14 +229,15 @@ fn check_level(membership: &Membership) -> Result<(), Error> {
 /// Takes a snapshot of a state machine in the directory `place`, which is removed at once; the open file stays readable.
 pub(super) fn snapshot_of(
     machine: &dyn StateMachine,
+    at: LogId,
     runtime: &Handle,
     membership: &Membership,
     place: PathBuf,
     node: NodeId,
     names: PartNames,
 ) -> Result<Box<dyn SnapshotSource>, Error> {
-    let (at, place) = (machine.last_applied(), SnapshotStore::temporary(place, 1));
-    let sum = write_snapshot(machine, runtime, &place.begin_build()?)?;
+    let place = SnapshotStore::temporary(place, 1);
+    let sum = write_snapshot(machine, at, runtime, &place.begin_build()?)?;
     place.keep_built(at, &Configuration { index: at.index, membership: membership.clone() }, sum, None)?;
     let newest = place.open_newest()?;
     let (record, file) = newest.ok_or_else(|| Error::invalid("the snapshot disappeared after it was written"))?;
@@ -243,20 +247,26 @@ pub(super) fn snapshot_of(
 /// Writes the current state into `dir`, and returns what another state machine needs to install it.
 pub(super) fn export(
     machine: &dyn StateMachine,
+    at: LogId,
     runtime: &Handle,
     membership: &Membership,
     dir: &Path,
 ) -> Result<(SnapshotMetadata, PathBuf), Error> {
-    let sum = write_snapshot(machine, runtime, dir)?;
+    let sum = write_snapshot(machine, at, runtime, dir)?;
     let path = settle_data(dir)?;
     let size = std::fs::metadata(&path).map_err(io_error("reading", &path))?.len();
-    Ok((SnapshotMetadata::new(machine.last_applied(), membership.clone(), sum, size), path))
+    Ok((SnapshotMetadata::new(at, membership.clone(), sum, size), path))
 }
 
 /// Writes the current state into `dir`.
-fn write_snapshot(machine: &dyn StateMachine, runtime: &Handle, dir: &Path) -> Result<SnapshotChecksum, Error> {
+fn write_snapshot(
+    machine: &dyn StateMachine,
+    at: LogId,
+    runtime: &Handle,
+    dir: &Path,
+) -> Result<SnapshotChecksum, Error> {
     match machine.begin_snapshot()? {
         Some(view) => view.write(dir),
-        None => runtime.block_on(machine.generate_snapshot_data(dir.to_path_buf(), machine.last_applied())),
+        None => runtime.block_on(generate_snapshot(machine, dir, at)),
     }
 }

@@ -8,6 +8,7 @@ use tokio::runtime::Handle;
 
 use super::{Making, NodeStores, RebuildError, Revisions, abandon, blocking, claim};
 use crate::NodeId;
+use crate::apply::last_applied::install_snapshot;
 use crate::data_dir::cluster_id::{Facts, restored_incarnation};
 use crate::data_dir::machine_name::{self, is_in_memory_snapshot, is_key_value_snapshot};
 use crate::data_dir::restore_marker::{self, RESTORING};
@@ -202,7 +203,7 @@ fn fill(making: Making<'_>, mut archive: Archive, request: &Restore) -> Result<N
         return Err(other_machine);
     }
     let (snapshots, record, path) = copy_snapshot(&making, &mut archive).map_err(failed)?;
-    match making.runtime.block_on(machine.apply_snapshot_from_file(&record.metadata, path)) {
+    match making.runtime.block_on(install_snapshot(&**machine, &record.metadata, path)) {
         // The checksums show that these are the bytes that some state machine wrote.
         Err(Error::Corrupt { place, .. }) if is_unnamed || !is_readable => {
             tracing::info!(why = place, "the state machine cannot read the archive's snapshot");
@@ -218,7 +219,7 @@ fn fill(making: Making<'_>, mut archive: Archive, request: &Restore) -> Result<N
     let mut at = record.at();
     if request.access_off || revisions != Revisions::Keep {
         making.adjust(request.access_off, revisions).map_err(failed)?;
-        at = making.take_snapshot(&snapshots).map_err(failed)?;
+        at = making.take_snapshot(&snapshots, at).map_err(failed)?;
     }
     making.finish(at, at.term, &names.state_machine).map_err(failed)?;
     Ok(NewCluster { cluster, at, revisions })

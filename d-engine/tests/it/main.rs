@@ -27,6 +27,7 @@ mod failing_storage;
 mod full_disks;
 mod identity;
 mod large_states;
+mod last_applied;
 mod leader_priority;
 mod leader_tasks;
 mod lease_reads;

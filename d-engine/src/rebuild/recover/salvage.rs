@@ -14,7 +14,7 @@ use d_engine_core::{Entry, EntryKind, Error, HardState, Identity, LogId, Member,
 use tokio::runtime::Handle;
 
 use super::{CHUNK_BYTES, Survivor, not_recoverable};
-use crate::apply::last_applied::apply_and_advance;
+use crate::apply::last_applied::{apply_and_advance, install_snapshot, with_term};
 use crate::backend::has_sled_log;
 use crate::damage::{Marker, Stage, is_damage, progress, unless_panic};
 use crate::data_dir::engine_name::label_of;
@@ -146,22 +146,28 @@ impl Salvage {
             if is_lost && !self.options.skip_stores { self.unverified_state(cluster).map_err(failed)? } else { None };
         let (is_unverified, stores) = (unverified.is_some(), unverified.unwrap_or(stores));
         let machine = Arc::clone(&stores.machine);
-        let base = machine.last_applied();
+        let own = machine.last_applied();
 
         // The entries that are needed come first, because some stores refuse every read once they have met damage.
+        let in_log = log.entries(own.index, 1).map_err(failed)?.first().map(Entry::id);
+        let records = stored(&self.dir.join("snapshots")).into_iter().filter_map(|dir| Record::load(&dir).ok());
+        let in_snapshot = records.map(|record| record.at()).find(|at| at.index == own.index);
+        let base = with_term(&*machine, in_snapshot.or(in_log).unwrap_or(own));
+        let is_same_history = in_log.is_none_or(|id| id == base);
         let mut last = base;
-        let is_same_history = log.entries(base.index, 1).map_err(failed)?.first().is_none_or(|it| it.id() == base);
+        let mut last_command = base;
         while is_same_history
             && let Some(mut entries) = following(log.entries(last.index + 1, CHUNK_BYTES).map_err(failed)?, &mut last)
         {
             memberships.extend(entries.iter().filter_map(membership_in));
             entries.retain(|entry| entry.kind == EntryKind::Command);
+            last_command = entries.last().map_or(last_command, Entry::id);
             self.runtime.block_on(apply_and_advance(&*machine, entries)).map_err(failed)?;
         }
         memberships.extend(log.memberships(base.index));
         let known = if is_same_history { log.last_index() } else { 0 };
         let lost = Some(last.index + 1..=known).filter(|lost| !lost.is_empty());
-        let applied = machine.last_applied();
+        let applied = with_term(&*machine, last_command);
         if applied.index == 0 {
             let why = "neither its state nor a snapshot is intact, and its log is purged or unreadable; use the \
                 directory of another node, or restore an archive";
@@ -242,9 +248,9 @@ impl Salvage {
                 machine.start()?;
                 machine.scrub(&mut ())?;
                 claim_state(&self.dir, machine, identity.map_or(0, |identity| identity.cluster))?;
-                let has_state = machine.last_applied().index > 0;
+                let at = machine.last_applied();
                 let exported =
-                    has_state.then(|| export(machine, &self.runtime, &unknown(identity), &to)).transpose()?;
+                    (at.index > 0).then(|| export(machine, at, &self.runtime, &unknown(identity), &to)).transpose()?;
                 machine.stop().map(|()| exported)
             };
             exported = unless_damaged(&dir, read)?.flatten();
@@ -255,7 +261,7 @@ impl Salvage {
         let dir = self.scratch.subdirectory("new")?;
         let stores = NodeStores::open_new(&dir, &*self.open)?;
         if let Some((metadata, path)) = exported {
-            self.runtime.block_on(stores.machine.apply_snapshot_from_file(&metadata, path.clone()))?;
+            self.runtime.block_on(install_snapshot(&*stores.machine, &metadata, path.clone()))?;
             let _ = fs::remove_file(path);
         }
         Ok((stores, dir))
@@ -344,7 +350,7 @@ impl Salvage {
                 // A copy, because a state machine may move the file into place.
                 let to = self.scratch.subdirectory("snapshot")?.join("snapshot.bin");
                 fs::copy(&path, &to).map_err(io_error("copying", &path))?;
-                self.runtime.block_on(stores.machine.apply_snapshot_from_file(&record.metadata, to))?;
+                self.runtime.block_on(install_snapshot(&*stores.machine, &record.metadata, to))?;
                 return Ok(Some(path));
             }
         }
