@@ -124,6 +124,9 @@ pub trait StateMachine: Send + Sync + 'static {
 
     /// Returns the id of the last applied entry, or the default id if there is none. After a crash, the state must reflect
     /// exactly the entries up to this one.
+    ///
+    /// If you store only the index, return 0 or 1 as the term. The node then takes the term from its log, and cannot notice that the
+    /// state belongs to a different log.
     fn last_applied(&self) -> LogId;
 
     /// Writes a snapshot of the current state into `dir` and returns its checksum, which covers every byte and is never zero.
@@ -293,8 +296,8 @@ pub trait StateMachine: Send + Sync + 'static {
         self.wrapped().is_none_or(StateMachine::is_running)
     }
 
-    /// Returns the number of items in the state, such as the number of applied commands. Only the test suite calls this, to check
-    /// that each command takes effect once.
+    /// Returns the number of items in the state, such as the number of applied commands. The test suite checks with it that
+    /// each command takes effect once. A starting node uses it to notice a state that has outlived its `last_applied`.
     fn len(&self) -> usize {
         self.wrapped().map_or(0, StateMachine::len)
     }
@@ -407,7 +410,7 @@ pub trait StateMachine: Send + Sync + 'static {
         None
     }
 
-    /// Sets the result of `last_applied`. The node calls this after each `apply` that has not advanced it.
+    /// Sets the result of `last_applied`. The node calls this after each `apply` or installed snapshot that has not advanced it.
     #[doc(hidden)]
     fn update_last_applied(&self, _last_applied: LogId) {}
 

@@ -23,7 +23,7 @@ files! {
     State: KV = "kv", STATE = "state";
     Snapshots: SNAPSHOTS = "snapshots";
     Aside: DAMAGED = "damaged", STALE = "kv.stale", DISCARDED = "kv.discarded", INCOMING = "snapshots.incoming";
-    Marker: ENGINE = "ENGINE", MACHINE = "MACHINE_NAME", SEAL = "KV_CLOSED",
+    Marker: ENGINE = "ENGINE", MACHINE = "MACHINE_NAME", FINGERPRINT = "FINGERPRINT", SEAL = "KV_CLOSED",
         ACCESS = "ACCESS", MEMBER_LEVELS = "MEMBER_LEVELS", MEMBER_LIMITS = "MEMBER_LIMITS",
         MEMBER_QUOTAS = "MEMBER_QUOTAS", PROMOTIONS = "PROMOTIONS", RESERVE = "RESERVE",
         REPAIR = "REPAIR", REPAIR_CLUSTER = "REPAIR_CLUSTER", DISMISSED = "REPAIR_DISMISSED",

@@ -15,6 +15,7 @@ pub(crate) mod pace;
 pub(crate) mod read_pool;
 pub(crate) mod recent;
 mod reclaim;
+pub(crate) mod replay_guard;
 pub(crate) mod snapshots;
 pub(crate) mod ticks;
 mod trimmer;
@@ -43,6 +44,7 @@ use job::{are_few, is_over};
 use pace::Pace;
 use recent::RecentResults;
 use reclaim::Reclaim;
+use replay_guard::{ReplayGuard, State};
 use snapshots::Snapshots;
 use ticks::Ticks;
 use waiters::{Decided, PendingReads, PendingWrites, not_leader};
@@ -61,6 +63,7 @@ pub(crate) struct Applier {
     read_chunk_bytes: usize,
     /// The end of the log when the node started. Up to there, the replica checks that its data fits in memory.
     pub(crate) replay_until: u64,
+    pub(crate) replay_guard: Option<ReplayGuard>,
     applied: Arc<AtomicU64>,
     writes: PendingWrites,
     reads: PendingReads,
@@ -107,6 +110,7 @@ impl Applier {
             runtime,
             read_chunk_bytes: storage.read_chunk_bytes,
             replay_until: 0,
+            replay_guard: None,
             applied,
             writes: PendingWrites::default(),
             reads: PendingReads::default(),
@@ -195,6 +199,11 @@ impl Applier {
         self.snapshots.finish();
         self.reclaim.finish();
         self.writes.stop();
+        if let Some(guard) = self.replay_guard.as_ref().filter(|_| self.failed.is_none()) {
+            let snapshots = &self.snapshots.store;
+            let state = State { machine: &*self.machine, log: &*self.log, snapshots, runtime: &self.runtime };
+            guard.end(&state, self.snapshots.last_command().index);
+        }
         // A custom state machine may write by path, and so into a directory that has taken the place of the node's.
         let flush = || if self.snapshots.store.check_place().is_ok() { self.machine.flush() } else { Ok(()) };
         if (self.failed.is_none() || self.gave_up)

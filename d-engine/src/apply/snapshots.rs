@@ -243,6 +243,10 @@ impl Snapshots {
         self.progress.label = self.progress.next_label.clone();
     }
 
+    pub(super) fn last_command(&self) -> LogId {
+        self.progress.label.at
+    }
+
     /// The time until [`maybe_begin`](Snapshots::maybe_begin) must be called again, even if nothing is applied.
     pub(crate) fn due_in(&self) -> Option<Duration> {
         let progress = &self.progress;

@@ -12,6 +12,7 @@ use tokio::runtime::Handle;
 use super::belonging::claim_state;
 use crate::apply::access_floor::AccessFloor;
 use crate::apply::last_applied::{follow_snapshot, install_snapshot, with_term_from_log};
+use crate::apply::replay_guard::{ReplayGuard, State};
 use crate::apply::snapshots::Label;
 use crate::damage::{Marker, Stage, reached, unless_panic};
 use crate::data_dir::{cluster_id, machine_name, traces};
@@ -76,6 +77,10 @@ pub(crate) fn recover(
             None if stores.is_volatile => false,
             None => machine_name::check_unnamed(dir, &names, stores.machine, stores.log, &snapshots, runtime)?,
         };
+        if !stores.is_volatile {
+            let state = State { machine: stores.machine, log: stores.log, snapshots: &snapshots, runtime };
+            ReplayGuard::check(dir, &state).map_err(StartupStep::StartingMachine.failed())?;
+        }
         let mut restored = restore(stores, hard_state, &snapshots, (dir, stage), runtime)
             .map_err(StartupStep::RestoringState.failed())?;
         let mut raft = config.raft_config();

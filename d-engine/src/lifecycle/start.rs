@@ -18,6 +18,7 @@ use super::belonging;
 use super::recovery::{Recovered, Stores, recover};
 use super::shutdown::Shutdown;
 use crate::apply::checks::Checks;
+use crate::apply::replay_guard::{ReplayGuard, State};
 use crate::apply::snapshots::{Progress, Snapshots};
 use crate::apply::ticks::Ticks;
 use crate::apply::worker::ApplyWorker;
@@ -93,7 +94,7 @@ async fn run(setup: Setup) -> Started {
     }
     let can_be_called = router.is_none() && can_be_called(&config);
     let listener = listen(&mut config, router.is_none()).await?;
-    let (recovered, journal, machine) = {
+    let (recovered, journal, machine, replay_guard) = {
         let (config, clock, runtime) = (config.clone(), Arc::clone(&clock), Handle::current());
         let (log, meta, machine) = (Arc::clone(&log), Arc::clone(&meta), Arc::clone(&machine));
         let held: Vec<_> = dir.iter().flat_map(|dir| std::iter::once(dir).chain(&store_dirs)).cloned().collect();
@@ -133,8 +134,11 @@ async fn run(setup: Setup) -> Started {
                 tracing::warn!(%error, "cannot delete the key-value data of the last run; will retry at the next start");
             }
             finish_repair(&journal, recovered.repair.as_ref());
+            let state = State { machine: &*machine, log: &*log, snapshots: &recovered.snapshots, runtime: &runtime };
+            let applied = recovered.applied.at.index;
+            let replay_guard = held.first().and_then(|dir| ReplayGuard::begin(dir, &recovered.names, &state, applied));
             let machine = super::access_guard::guard(machine, &recovered.names);
-            Ok::<_, StartupError>((recovered, journal, machine))
+            Ok::<_, StartupError>((recovered, journal, machine, replay_guard))
         };
         blocking("preparing the node", recover).await?
     };
@@ -201,6 +205,7 @@ async fn run(setup: Setup) -> Started {
     applier.promotions = Arc::clone(&view.promotions);
     applier.access_floor = recovered.access_floor;
     applier.replay_until = view.status().last.index;
+    applier.replay_guard = replay_guard;
     applier.checks = Some(checks);
     let applying = Arc::new(ApplyWorker::new(Arc::clone(&apply_queue)));
     let consensus = Consensus::new(consensus::Parts {

@@ -179,3 +179,48 @@ async fn a_state_in_memory_needs_no_marker_and_may_change_its_snapshot_format() 
         assert_eq!(form.run(dir.path()).await, 103);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_state_without_its_marker_is_refused_until_it_is_emptied() {
+    for marker in [Marker::InMemory, Marker::Stuck] {
+        for has_len in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let form = Form { marker, has_len, ..GUIDE };
+            form.run(dir.path()).await;
+            for _ in 0..2 {
+                let refusal = form.refusal(dir.path()).await;
+                assert!(refusal.contains("last_applied is 0") && refusal.contains("FINGERPRINT"), "{refusal}");
+            }
+            fs::remove_dir_all(dir.path().join("state")).unwrap();
+            assert_eq!(Form { has_len, ..GUIDE }.run(dir.path()).await, 102, "{form:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_marker_that_stops_advancing_is_refused_unless_the_operator_allows_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let stuck = Form { marker: Marker::Stuck, ..GUIDE };
+    GUIDE.run(dir.path()).await;
+    assert_eq!(stuck.run(dir.path()).await, 102);
+    assert!(stuck.refusal(dir.path()).await.contains("last_applied"));
+    fs::remove_file(dir.path().join("FINGERPRINT")).unwrap();
+    assert_eq!(stuck.run(dir.path()).await, 104);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_fingerprint_that_a_crash_leaves_is_evidence_unless_it_is_damaged() {
+    const GOLDEN: &str = "v1 0 100 - ef747fda\n";
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("FINGERPRINT");
+    let form = Form { marker: Marker::InMemory, ..GUIDE };
+    let node = ready(form.builder(dir.path())).await;
+    assert_eq!(fs::read_to_string(&file).unwrap(), GOLDEN);
+    node.propose("count").await.unwrap();
+    node.shutdown().await.unwrap();
+    fs::write(&file, GOLDEN).unwrap();
+    assert!(form.refusal(dir.path()).await.contains("last_applied"));
+    fs::remove_dir_all(dir.path().join("state")).unwrap();
+    fs::write(&file, GOLDEN.replace("100", "900")).unwrap();
+    assert_eq!(form.run(dir.path()).await, 102);
+}
