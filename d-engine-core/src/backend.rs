@@ -10,17 +10,69 @@ use crate::{Error, KvStore, Result, StorageEngine};
 
 /// A named kind of storage for a node's log and key-value data.
 ///
-/// This one implementation serves the laws (`d_engine_test_suite::backend_tests!`), the node (`NodeBuilder::backend`) and the
-/// command line (`d_engine_cli::Cli::backend`). Implement it on a unit struct. If your database is an ordered map, implement
-/// [`KvStore`] for it, and use [`KvStorageEngine`](crate::KvStorageEngine) as the log.
+/// On a unit struct, set [`NAME`](Self::NAME) and the two store types, and implement [`open_log`](Self::open_log) and
+/// [`open_data`](Self::open_data). This one implementation serves the laws (`d_engine_test_suite::backend_tests!`), the node
+/// (`NodeBuilder::backend`) and the command line (`d_engine_cli::Cli::backend`).
+///
+/// # Example
+///
+/// `MyStore` is a [`KvStore`]. One instance holds the log, and another the data:
+///
+/// ```
+/// # use {d_engine_core::*, std::path::Path};
+/// # struct MyStore;
+/// # impl MyStore { fn open(_: &Path, _: &str) -> Result<Self> { Ok(Self) } }
+/// # impl KvStore for MyStore {
+/// #     fn get(&self, _: &[u8]) -> Result<Option<Bytes>> { Ok(None) }
+/// #     fn scan(&self, _: KeyRange<'_>, _: usize, _: Direction) -> Result<Vec<(Bytes, Bytes)>> { Ok(Vec::new()) }
+/// #     fn write(&self, _: WriteBatch) -> Result<()> { Ok(()) }
+/// #     fn replace_all(&self, _: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> { Ok(()) }
+/// #     fn flush(&self) -> Result<()> { Ok(()) }
+/// # }
+/// struct MyBackend;
+///
+/// impl Backend for MyBackend {
+///     const NAME: &str = "my-store";
+///     const OPTIONS: &[BackendOption] = &[BackendOption::new("url", "the connection string").secret()];
+///
+///     type Log = KvStorageEngine<MyStore>;
+///     type Data = MyStore;
+///
+///     fn open_log(dir: &Path, options: &BackendOptions) -> Result<Self::Log> {
+///         KvStorageEngine::new(Self::open_data(dir, options)?)
+///     }
+///     fn open_data(dir: &Path, options: &BackendOptions) -> Result<MyStore> {
+///         MyStore::open(dir, options.require("url")?)
+///     }
+///     fn check_options(options: &BackendOptions) -> Result<()> {
+///         options.require("url").map(drop)
+///     }
+/// }
+/// ```
+///
+/// # Contract
 ///
 /// Each store gets a directory of its own, which it must create if necessary. While a durable store is open, it must hold an
-/// exclusive lock ([`File::try_lock`](std::fs::File::try_lock)), and opening it again must fail with
-/// [`Error::Locked`]. Lock the file `LOCK` in the directory, so that `log check` and `serve --check` detect a
-/// running node too. Both methods may block.
+/// exclusive lock ([`File::try_lock`](std::fs::File::try_lock)) on the file `LOCK` in that directory, which `log check` and
+/// `serve --check` also test. Opening may block.
 ///
 /// A new directory must yield an empty store, and a store must move with the files in its directory. The directory may be the root of
 /// a volume, so leave the entries `lost+found` and `.aside` alone.
+///
+/// # Which error to return
+///
+/// | Condition | Error |
+/// |---|---|
+/// | The store is open elsewhere | [`Error::Locked`] |
+/// | Another process has taken over the open store | [`Error::Locked`], from every later call |
+/// | An option is wrong | [`Error::invalid`] |
+/// | At opening, the server lacks the schema that the directory names | [`Error::invalid`]; create nothing |
+/// | The server is away or busy, and retrying is safe | [`Error::unavailable`] |
+/// | The server has lost writes, or the schema, while the store was open | [`Error::backend`], from every later call |
+/// | Stored bytes are damaged | [`Error::corrupt`] |
+/// | An I/O call failed and changed nothing, as on a full disk | [`Error::refused`] |
+/// | Any other I/O call failed | [`Error::Io`], with the `?` operator |
+/// | The database returned any other error | [`Error::backend`] |
 pub trait Backend: 'static {
     /// The name in `--engine`, in `storage.engine` and in data directories. It consists of lower-case ASCII letters, digits, `-` and
     /// `_`, and must never change.

@@ -25,6 +25,20 @@ impl StateDigest {
 }
 
 /// A point-in-time view of the state, hashed on a background thread while the state machine continues to apply entries.
+///
+/// Implement [`digest`](Self::digest), and return the view from [`StateMachine::begin_digest`](crate::StateMachine::begin_digest).
+///
+/// ```
+/// # use d_engine_core::*;
+/// struct Frozen(Bytes);
+///
+/// impl DigestView for Frozen {
+///     fn digest(self: Box<Self>, pace: &mut dyn FnMut(usize) -> Result<()>) -> Result<StateDigest> {
+///         pace(self.0.len())?;
+///         Ok(StateDigest::of(1, &self.0))
+///     }
+/// }
+/// ```
 pub trait DigestView: Send {
     /// Reads the whole state and returns its digest.
     ///

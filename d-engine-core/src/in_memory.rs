@@ -29,6 +29,8 @@ const PIECE_LEN: usize = BLOCK_LEN_MAX / 2;
 
 /// Application state that fits in memory. Wrap it in [`InMemory`] to get a [`StateMachine`].
 ///
+/// Implement [`apply`](Self::apply), [`query`](Self::query), [`save`](Self::save) and [`restore`](Self::restore).
+///
 /// Every replica applies the same commands in the same order and must reach the same state. [`apply`](InMemoryState::apply) must
 /// therefore be deterministic: it must not depend on clocks, randomness, hash iteration order or the environment.
 ///

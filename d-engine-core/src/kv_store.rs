@@ -54,6 +54,64 @@ impl WriteBatch {
 
 /// An ordered map with atomic batches. `KvStateMachine::new(store)` in `d-engine-kv` turns it into a complete state machine.
 ///
+/// Implement [`get`](Self::get), [`scan`](Self::scan), [`write`](Self::write), [`replace_all`](Self::replace_all) and [`flush`](Self::flush).
+///
+/// # Example
+///
+/// ```
+/// use std::{collections::BTreeMap, sync::Mutex};
+/// use d_engine_core::*;
+///
+/// struct Map(Mutex<BTreeMap<Bytes, Bytes>>);
+///
+/// impl KvStore for Map {
+///     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+///         Ok(self.0.lock().unwrap().get(key).cloned())
+///     }
+///     fn scan(&self, range: KeyRange<'_>, limit: usize, order: Direction) -> Result<Vec<(Bytes, Bytes)>> {
+///         if range.is_empty() {
+///             return Ok(Vec::new());
+///         }
+///         let map = self.0.lock().unwrap();
+///         let pairs = map.range::<[u8], _>((range.start, range.end));
+///         let pairs = pairs.map(|(key, value)| (key.clone(), value.clone()));
+///         Ok(match order {
+///             Direction::Forward => pairs.take(limit).collect(),
+///             Direction::Backward => pairs.rev().take(limit).collect(),
+///         })
+///     }
+///     fn write(&self, batch: WriteBatch) -> Result<()> {
+///         let mut map = self.0.lock().unwrap();
+///         for op in batch.ops {
+///             match op {
+///                 WriteOp::Put(key, value) => map.insert(key, value),
+///                 WriteOp::Delete(key) => map.remove(&key),
+///             };
+///         }
+///         Ok(())
+///     }
+///     fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
+///         *self.0.lock().unwrap() = sorted.collect::<Result<_>>()?;
+///         Ok(())
+///     }
+///     fn flush(&self) -> Result<()> {
+///         Ok(())
+///     }
+///     fn is_volatile(&self) -> bool {
+///         true // a durable store omits this method
+///     }
+/// }
+/// ```
+///
+/// # Optional methods
+///
+/// | Where the data is | Methods to consider |
+/// |---|---|
+/// | Anywhere | [`with_view`](Self::with_view), [`store_limits`](Self::store_limits), [`store_metrics`](Self::store_metrics) |
+/// | On disk | [`scan_within`](Self::scan_within), [`scrub`](Self::scrub), [`reclaim_space`](Self::reclaim_space), [`is_congested`](Self::is_congested), [`checkpoints`](Self::checkpoints) |
+/// | On a server | [`get_many`](Self::get_many), [`delete_range`](Self::delete_range), [`scan_within`](Self::scan_within) |
+/// | In memory | [`memory_bytes`](Self::memory_bytes), [`never_waits`](Self::never_waits), [`is_volatile`](Self::is_volatile), [`copies_short_values`](Self::copies_short_values), [`replace_all_in_place`](Self::replace_all_in_place), [`replace_all_unflushed`](Self::replace_all_unflushed) |
+///
 /// # Contract
 ///
 /// * After a crash, the store reflects a prefix of its write calls, each applied in full. That prefix includes every call that
@@ -62,6 +120,7 @@ impl WriteBatch {
 /// * [`StoreLimits`] gives the maximum sizes.
 /// * Reads may run on any thread during a write, and never see a partial batch.
 /// * All methods may block.
+/// * The [kind of an error](crate::Backend#which-error-to-return) decides what the node does.
 pub trait KvStore: Send + Sync + 'static {
     /// Returns the value of `key`.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error>;
@@ -231,6 +290,16 @@ pub trait KvStore: Send + Sync + 'static {
 }
 
 /// Point-in-time copies of a [`KvStore`] that share its files. Law: `a_checkpoint_keeps_its_contents`.
+///
+/// Implement both methods, and return the store from [`KvStore::checkpoints`]. The node uses them like this:
+///
+/// ```
+/// # use {d_engine_core::*, std::path::Path};
+/// fn save_and_read(store: &dyn Checkpoints, dir: &Path) -> Result<()> {
+///     store.save(dir)?;
+///     store.read(dir, &mut |view| view.scan(KeyRange::ALL, 100, Direction::Forward).map(drop))
+/// }
+/// ```
 pub trait Checkpoints {
     /// Creates the directory `dir`, with a copy of the contents that is durable on return. Later writes must not affect the copy.
     ///
@@ -250,6 +319,20 @@ pub trait Checkpoints {
 }
 
 /// A read-only view of a [`KvStore`] at one point in time.
+///
+/// Implement [`get`](Self::get) and [`scan`](Self::scan), typically on a read transaction, and provide it in [`KvStore::with_view`]:
+///
+/// ```
+/// # use d_engine_core::*;
+/// # trait MyStore {
+/// # fn begin_read(&self) -> Result<impl KvView>;
+/// fn with_view(&self, f: &mut dyn FnMut(&dyn KvView) -> Result<()>) -> Result<bool> {
+///     let transaction = self.begin_read()?;
+///     f(&transaction)?;
+///     Ok(true)
+/// }
+/// # }
+/// ```
 pub trait KvView {
     /// Returns the value of `key` in this view.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error>;

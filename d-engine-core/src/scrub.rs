@@ -13,6 +13,22 @@ const CONGESTED_PAIRS_MAX: usize = 32;
 
 /// Paces a store's scrub, and receives its findings. `()` neither waits nor records anything.
 ///
+/// The node implements this trait. A store calls it from its `scrub` method:
+///
+/// ```
+/// # use {d_engine_core::*, std::path::PathBuf};
+/// fn scrub(files: &[(PathBuf, SnapshotChecksum)], scrubber: &mut dyn Scrubber) -> Result<()> {
+///     for (path, checksum) in files {
+///         let bytes = std::fs::read(path)?;
+///         if SnapshotChecksum::of(&bytes) != *checksum {
+///             return Err(Error::corrupt(format!("{}: checksum mismatch", path.display())));
+///         }
+///         scrubber.pace(bytes.len())?;
+///     }
+///     Ok(())
+/// }
+/// ```
+///
 /// A scrub runs on its own thread, concurrently with all other calls. It should bypass the store's caches, and must not report data that
 /// is being written or removed as damage. It returns [`Error::Corrupt`], naming the file, for damage that it cannot repair.
 pub trait Scrubber: Send {

@@ -22,38 +22,13 @@ pub const UNNAMED_MACHINE: &str = "custom";
 
 /// The application's replicated state. Every replica applies the same entries in the same order and reaches the same state.
 ///
-/// The Raft log serves as the state machine's write-ahead log, so applying does not need to fsync. The same entries must produce
-/// the same state and results on every replica, however they are split into chunks. Nothing may depend on clocks, randomness,
-/// hash iteration order or the environment.
-///
-/// Returning `Err` means that this replica's storage has failed, and stops the replica. The exceptions are [`Error::NoSpace`] and
-/// [`Error::Shortage`] (see [`Error::unavailable`]): the engine waits and retries the same call. When a *command* fails,
-/// report that in its result, which must be the same on every replica; the other entries in the chunk are unaffected. Return
-/// `Unsupported` for a command whose version is newer than the code.
-///
-/// # Methods
-///
-/// * **Required:** [`apply`](Self::apply), [`last_applied`](Self::last_applied),
-///   [`generate_snapshot_data`](Self::generate_snapshot_data), [`apply_snapshot_from_file`](Self::apply_snapshot_from_file).
-/// * **Optional:**
-///   * for a wrapper: [`wrapped`](Self::wrapped);
-///   * identity and lifecycle: [`machine_name`](Self::machine_name), [`start`](Self::start), [`stop`](Self::stop), [`flush`](Self::flush);
-///   * requests: [`read_at`](Self::read_at), [`get`](Self::get), [`get_bytes`](Self::get_bytes), [`check_command`](Self::check_command),
-///     [`watch`](Self::watch), [`end_watches`](Self::end_watches);
-///   * timed commands: [`leadership`](Self::leadership), [`due`](Self::due);
-///   * speed: [`never_waits`](Self::never_waits), [`begin_snapshot`](Self::begin_snapshot);
-///   * finding damage: [`begin_digest`](Self::begin_digest), [`scrub`](Self::scrub);
-///   * monitoring: [`store_metrics`](Self::store_metrics);
-///   * for the test suite: [`is_running`](Self::is_running), [`len`](Self::len), [`reset`](Self::reset).
-/// * **Specific to the built-in key-value store:** [`answer`](Self::answer), [`access_control`](Self::access_control),
-///   [`key_value_counts`](Self::key_value_counts), [`limit_history`](Self::limit_history), [`release_space`](Self::release_space),
-///   [`reclaim_space`](Self::reclaim_space), [`store_limits`](Self::store_limits).
+/// Implement [`apply`](Self::apply), [`last_applied`](Self::last_applied), [`generate_snapshot_data`](Self::generate_snapshot_data) and
+/// [`apply_snapshot_from_file`](Self::apply_snapshot_from_file). If the state fits in memory, [`InMemoryState`](crate::InMemoryState) is
+/// simpler.
 ///
 /// # Example
 ///
-/// If the state fits in memory, implement [`InMemoryState`](crate::InMemoryState) instead, which needs only a few lines.
-/// Otherwise, a node needs four methods, and the test suite also needs [`len`](StateMachine::len). This example counts commands
-/// and returns the count to each caller:
+/// This state machine counts commands, and returns the count to each caller:
 ///
 /// ```
 /// use std::{fs, path::PathBuf, sync::Mutex};
@@ -93,6 +68,30 @@ pub const UNNAMED_MACHINE: &str = "custom";
 ///     }
 /// }
 /// ```
+///
+/// # Contract
+///
+/// The Raft log serves as the state machine's write-ahead log, so applying does not need to fsync. The same entries must produce
+/// the same state and results on every replica, however they are split into chunks. Nothing may depend on clocks, randomness,
+/// hash iteration order or the environment.
+///
+/// Returning `Err` means that this replica's storage has failed, and stops the replica. The exceptions are [`Error::NoSpace`] and
+/// [`Error::Shortage`] (see [`Error::unavailable`]): the engine waits and retries the same call. When a *command* fails,
+/// report that in its result, which must be the same on every replica; the other entries in the chunk are unaffected. Return
+/// `Unsupported` for a command whose version is newer than the code.
+///
+/// # Optional methods
+///
+/// | Purpose | Methods |
+/// |---|---|
+/// | Identity and lifecycle | [`machine_name`](Self::machine_name), [`start`](Self::start), [`stop`](Self::stop), [`flush`](Self::flush) |
+/// | Requests | [`read_at`](Self::read_at), [`get`](Self::get), [`get_bytes`](Self::get_bytes), [`check_command`](Self::check_command), [`watch`](Self::watch), [`end_watches`](Self::end_watches) |
+/// | Timed commands | [`leadership`](Self::leadership), [`due`](Self::due) |
+/// | Speed | [`never_waits`](Self::never_waits), [`begin_snapshot`](Self::begin_snapshot) |
+/// | Finding damage | [`begin_digest`](Self::begin_digest), [`scrub`](Self::scrub) |
+/// | Monitoring | [`store_metrics`](Self::store_metrics) |
+/// | Wrapping another state machine | [`wrapped`](Self::wrapped) |
+/// | The test suite | [`len`](Self::len), [`is_running`](Self::is_running), [`reset`](Self::reset) |
 #[async_trait]
 pub trait StateMachine: Send + Sync + 'static {
     // Required. Implement one of `apply` and `apply_chunk`.
@@ -153,12 +152,12 @@ pub trait StateMachine: Send + Sync + 'static {
     /// |---|---|
     /// | [`never_waits`](Self::never_waits) | does not block in `apply` or in reads |
     /// | [`begin_snapshot`](Self::begin_snapshot) | adds nothing to snapshots |
-    /// | [`reload_snapshot`](Self::reload_snapshot) | adds nothing to snapshots |
+    /// | `reload_snapshot` (hidden) | adds nothing to snapshots |
     /// | [`get_bytes`](Self::get_bytes) | does not override `get` |
-    /// | [`answer`](Self::answer) | does not override `read_at` |
+    /// | `answer` (hidden) | does not override `read_at` |
     ///
     /// A node cannot authenticate callers if a wrapper around the built-in store implements neither this method nor
-    /// [`access_control`](Self::access_control). It then refuses to turn access control on. If access control is on already, or
+    /// the hidden `access_control`. It then refuses to turn access control on. If access control is on already, or
     /// another member turns it on, the node logs an error and rejects every network client.
     fn wrapped(&self) -> Option<&dyn StateMachine> {
         None
@@ -310,32 +309,37 @@ pub trait StateMachine: Send + Sync + 'static {
         }
     }
 
-    // Specific to the built-in key-value store.
+    // The node's private channel to the built-in key-value store. Released programs may implement these. Add no more: use a handle.
 
     /// Like [`read_at`](StateMachine::read_at) for built-in key-value queries, but without encoding the query and response.
     /// In-process callers use it. Returns `None` if the state machine handles only encoded queries.
+    #[doc(hidden)]
     fn answer(&self, _query: &KvQuery) -> Result<Option<(KvAnswer, LogId)>, Error> {
         Ok(None)
     }
 
     /// Returns the access control settings applied on this replica. `None` means that the state machine has no users, and every
     /// caller has full access. Called once, at startup.
+    #[doc(hidden)]
     fn access_control(&self) -> Option<Arc<AccessControl>> {
         self.wrapped()?.access_control()
     }
 
     /// Returns the counts of the built-in key-value state machine for metrics, or `None` for other state machines. Must not
     /// block.
+    #[doc(hidden)]
     fn key_value_counts(&self) -> Option<KeyValueCounts> {
         self.wrapped()?.key_value_counts()
     }
 
     /// Returns the [limits](crate::KvStore::store_limits) of the store that holds the key-value data. Called once, at startup.
+    #[doc(hidden)]
     fn store_limits(&self) -> StoreLimits {
         self.wrapped().map_or(StoreLimits::FULL, StateMachine::store_limits)
     }
 
     /// Sets the number of bytes that the history of the built-in key-value store may occupy. Must not block.
+    #[doc(hidden)]
     fn limit_history(&self, bytes: u64) {
         if let Some(inner) = self.wrapped() {
             inner.limit_history(bytes);
@@ -353,6 +357,7 @@ pub trait StateMachine: Send + Sync + 'static {
 
     /// Like [`apply_snapshot_from_file`](Self::apply_snapshot_from_file), which the default calls, but the new state need not be
     /// durable. A starting node calls this if it must restore the state from its own snapshot, which it keeps.
+    #[doc(hidden)]
     async fn reload_snapshot(&self, metadata: &SnapshotMetadata, path: PathBuf) -> Result<(), Error> {
         self.apply_snapshot_from_file(metadata, path).await
     }
@@ -360,11 +365,13 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Frees the memory and disk space that deleted data still occupies. The node calls this on a background thread, while
     /// entries are being applied, once [`KeyValueCounts::data_bytes`] has fallen by more than half, or data was deleted while the
     /// disk is nearly full. A key-value store that keeps its data on disk also gets the call after each snapshot. It may cost O(state).
+    #[doc(hidden)]
     fn release_space(&self) -> Result<(), Error> {
         self.wrapped().map_or(Ok(()), StateMachine::release_space)
     }
 
     /// Calls [`KvStore::reclaim_space`](crate::KvStore::reclaim_space) on the store that holds the key-value data.
+    #[doc(hidden)]
     fn reclaim_space(&self, is_cancelled: &dyn Fn() -> bool) -> Result<(), Error> {
         self.wrapped().map_or(Ok(()), |inner| inner.reclaim_space(is_cancelled))
     }
@@ -507,6 +514,25 @@ impl ApplyResult {
 }
 
 /// A point-in-time view of the state, written out as a snapshot while the state machine continues to apply entries.
+///
+/// Implement both methods, and return the view from [`StateMachine::begin_snapshot`].
+///
+/// ```
+/// # use {d_engine_core::*, std::{fs::File, io::Write, path::Path}};
+/// struct Frozen(LogId, Bytes);
+///
+/// impl SnapshotView for Frozen {
+///     fn last_applied(&self) -> LogId {
+///         self.0
+///     }
+///     fn write(self: Box<Self>, dir: &Path) -> Result<SnapshotChecksum> {
+///         let mut file = File::create(dir.join("state"))?;
+///         file.write_all(&self.1)?;
+///         file.sync_all()?;
+///         Ok(SnapshotChecksum::of(&self.1))
+///     }
+/// }
+/// ```
 pub trait SnapshotView: Send {
     /// Returns the id of the last entry that the view reflects.
     fn last_applied(&self) -> LogId;
@@ -523,6 +549,19 @@ pub trait SnapshotView: Send {
 
 /// The destination for a watcher's events. Implementations must be bounded. The state machine calls a sink from one of its own
 /// threads, one call at a time.
+///
+/// The node passes a sink to [`StateMachine::watch`]. For one of your own, as in a test, implement [`offer`](Self::offer):
+///
+/// ```
+/// # use d_engine_core::*;
+/// struct Channel(std::sync::mpsc::SyncSender<Bytes>);
+///
+/// impl WatchSink for Channel {
+///     fn offer(&mut self, event: Bytes) -> bool {
+///         self.0.try_send(event).is_ok()
+///     }
+/// }
+/// ```
 pub trait WatchSink: Send {
     /// Offers one event. Returns false if the sink is full or closed, which cancels the watch.
     fn offer(&mut self, event: Bytes) -> bool;

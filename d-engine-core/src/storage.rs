@@ -8,6 +8,26 @@ use async_trait::async_trait;
 use crate::{Entry, EntryKind, Error, HardState, LogId, Membership, Scrubber, StoreLimits, StoreMetric};
 
 /// A backend for the Raft log and the hard state.
+///
+/// Implement [`log_store`](Self::log_store) and [`meta_store`](Self::meta_store). If your database is an ordered map, use
+/// [`KvStorageEngine`](crate::KvStorageEngine) instead.
+///
+/// ```
+/// # use {d_engine_core::*, std::sync::Arc};
+/// struct Engine<L, M>(Arc<L>, Arc<M>);
+///
+/// impl<L: LogStore, M: MetaStore> StorageEngine for Engine<L, M> {
+///     type LogStore = L;
+///     type MetaStore = M;
+///
+///     fn log_store(&self) -> Arc<L> {
+///         Arc::clone(&self.0)
+///     }
+///     fn meta_store(&self) -> Arc<M> {
+///         Arc::clone(&self.1)
+///     }
+/// }
+/// ```
 pub trait StorageEngine: Send + Sync + 'static {
     /// The type that stores the log.
     type LogStore: LogStore;
@@ -44,13 +64,41 @@ pub trait StorageEngine: Send + Sync + 'static {
 
 /// The Raft log of one node.
 ///
-/// **Crash law.** After a crash, the store reflects a prefix of its write calls (persist, truncate, replace, purge and reset),
+/// Implement these methods, or let [`KvStorageEngine`](crate::KvStorageEngine) do so on top of a [`KvStore`](crate::KvStore):
+///
+/// * to write: [`persist_entries`](Self::persist_entries), [`flush`](Self::flush);
+/// * to read: [`entry`](Self::entry), [`get_entries`](Self::get_entries), [`last_index`](Self::last_index), [`purged`](Self::purged);
+/// * to remove: [`truncate`](Self::truncate), [`purge`](Self::purge), [`reset`](Self::reset).
+///
+/// # Example
+///
+/// A new log must behave like this. `examples/custom-storage-engine` has a complete implementation on SQLite.
+///
+/// ```
+/// # use d_engine_core::*;
+/// async fn exercise(log: &impl LogStore) -> Result<()> {
+///     let entries = (1..=3).map(|index| Entry::new(index, 1, EntryKind::Command, "x"));
+///     log.persist_entries(entries.collect()).await?;
+///     log.truncate(3).await?; // a new leader replaces entry 3
+///     log.flush().await?;
+///     log.purge(LogId::new(1, 1)).await?; // a snapshot covers entry 1
+///
+///     assert!(matches!(log.entry(1).await, Err(Error::Compacted { .. })));
+///     assert!(log.entry(2).await?.is_some());
+///     assert!(log.entry(3).await?.is_none());
+///     Ok(())
+/// }
+/// ```
+///
+/// # Contract
+///
+/// After a crash, the store reflects a prefix of its write calls (persist, truncate, replace, purge and reset),
 /// each applied in full. That prefix includes every call that returned before the last successful [`flush`](LogStore::flush)
 /// began. Everything visible after opening must be durable, so opening must fsync whatever it recovers.
 ///
 /// A failed write or fsync poisons the store: every later write fails until the store is reopened, and a failed fsync is never
 /// retried. The exceptions are [`Error::NoSpace`] and [`Error::Shortage`] before any of a batch is written. They leave the store
-/// unchanged, and the engine waits and retries the call.
+/// unchanged, and the engine waits and retries the call. See [which error to return](crate::Backend#which-error-to-return).
 ///
 /// The engine issues writes and flushes sequentially, usually from one thread. Reads run concurrently with them and must never
 /// see a partial batch. All methods may block.
@@ -265,6 +313,25 @@ impl LogSummary {
 }
 
 /// The hard state of one node: term, vote and identity.
+///
+/// Implement [`save_hard_state`](Self::save_hard_state) and [`load_hard_state`](Self::load_hard_state).
+///
+/// ```
+/// # use d_engine_core::*;
+/// struct Meta<S>(S);
+///
+/// impl<S: KvStore> MetaStore for Meta<S> {
+///     fn save_hard_state(&self, state: &HardState) -> Result<()> {
+///         let mut batch = WriteBatch::new();
+///         batch.put("hard-state", state.encode());
+///         self.0.write(batch)?;
+///         self.0.flush()
+///     }
+///     fn load_hard_state(&self) -> Result<Option<HardState>> {
+///         self.0.get(b"hard-state")?.map(|bytes| HardState::decode(&bytes)).transpose()
+///     }
+/// }
+/// ```
 pub trait MetaStore: Send + Sync + 'static {
     /// Saves the state atomically. It is durable on return. Law: `hard_state_is_durable_on_return`.
     fn save_hard_state(&self, state: &HardState) -> Result<(), Error>;
