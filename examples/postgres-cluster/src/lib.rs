@@ -41,20 +41,48 @@ impl Backend for Postgres {
     fn open_data(dir: &Path, options: &BackendOptions) -> Result<PostgresStore> {
         PostgresStore::open(dir, options.require("url")?)
     }
+
+    fn check_options(options: &BackendOptions) -> Result<()> {
+        // A pool connects only when it is used.
+        pool::Pool::new(options.require("url")?)?;
+        wants_file_log(options).map(drop)
+    }
 }
 
 /// An existing log stays where it is, because a new one would lack the node's entries and its vote.
 fn uses_file_log(dir: &Path, options: &BackendOptions) -> Result<bool> {
     let has_files = dir.join("wal").try_exists()?;
     let has_schema = dir.join(schema::FILE).try_exists()?;
-    match options.get("log") {
+    match wants_file_log(options)? {
         None => Ok(has_files),
-        Some("file") if !has_schema => Ok(true),
-        Some("postgres") if !has_files => Ok(false),
-        Some("file" | "postgres") => Err(Error::unsupported(format!(
+        Some(true) if !has_schema => Ok(true),
+        Some(false) if !has_files => Ok(false),
+        Some(_) => Err(Error::unsupported(format!(
             "storage.options.log cannot move the existing log of {}; remove the option, or replace the member",
             dir.display()
         ))),
+    }
+}
+
+fn wants_file_log(options: &BackendOptions) -> Result<Option<bool>> {
+    match options.get("log") {
+        None => Ok(None),
+        Some("file") => Ok(Some(true)),
+        Some("postgres") => Ok(Some(false)),
         Some(_) => Err(Error::invalid("storage.options.log must be postgres or file")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_options_are_checked_without_a_server() {
+        let valid = || BackendOptions::default().with("url", "host=/nonexistent").with("log", "file");
+        assert!(Postgres::check_options(&valid()).is_ok());
+        for wrong in [BackendOptions::default(), valid().with("url", "nonsense"), valid().with("log", "paper")] {
+            assert!(matches!(Postgres::check_options(&wrong), Err(Error::Invalid { .. })));
+        }
     }
 }
