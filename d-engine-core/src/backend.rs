@@ -69,10 +69,11 @@ use crate::{Error, KvStore, Result, StorageEngine};
 /// | At opening, the server lacks the schema that the directory names | [`Error::invalid`]; create nothing |
 /// | The server is away or busy, and retrying is safe | [`Error::unavailable`] |
 /// | The server has lost writes, or the schema, while the store was open | [`Error::backend`], from every later call |
+/// | The disk or the server is full, and nothing has changed | [`Error::NoSpace`] |
 /// | Stored bytes are damaged | [`Error::corrupt`] |
-/// | An I/O call failed and changed nothing, as on a full disk | [`Error::refused`] |
+/// | An I/O call failed and changed nothing | [`Error::refused`] |
 /// | Any other I/O call failed | [`Error::Io`], with the `?` operator |
-/// | The database returned any other error | [`Error::backend`] |
+/// | The database returned any other error | [`Error::backend`], from every later call |
 pub trait Backend: 'static {
     /// The name in `--engine`, in `storage.engine` and in data directories. It consists of lower-case ASCII letters, digits, `-` and
     /// `_`, and must never change.
