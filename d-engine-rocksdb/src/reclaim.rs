@@ -21,9 +21,10 @@ pub(crate) fn compact(
     must_stop: &dyn Fn() -> bool,
 ) -> Result<bool> {
     let doing = "compacting the table files";
-    let files = failures.read("listing the table files", db.live_files())?;
-    let bytes: u64 = files.iter().map(|file| file.size as u64).sum();
-    if bytes <= live_bytes.saturating_mul(2).saturating_add(WASTE_BYTES_MIN) {
+    let list_files = || failures.read("listing the table files", db.live_files());
+    let files = list_files()?;
+    let bytes_max = live_bytes.saturating_mul(2).saturating_add(WASTE_BYTES_MIN);
+    if total_bytes(&files) <= bytes_max {
         return Ok(false);
     }
     let mut options = CompactOptions::default();
@@ -35,7 +36,16 @@ pub(crate) fn compact(
         check_room(doing, live_bytes.min(OUTPUT_BYTES_MAX))?;
         db.compact_range_opt(range[0].as_ref(), range[1].as_ref(), &options);
     }
+    // Once a compaction has filled the disk, RocksDB silently skips those whose input exceeds the free space. The caller must retry.
+    let bytes = total_bytes(&list_files()?);
+    if bytes > bytes_max && !must_stop() {
+        check_room(doing, bytes.min(OUTPUT_BYTES_MAX))?;
+    }
     Ok(true)
+}
+
+fn total_bytes(files: &[LiveFile]) -> u64 {
+    files.iter().map(|file| file.size as u64).sum()
 }
 
 /// Splits all keys into ranges. The first and the last bound are `None`.
