@@ -3,8 +3,9 @@
 use std::marker::PhantomData;
 use std::path::Path;
 
-use d_engine_core::{Backend, BackendOptions, Result};
+use d_engine_core::{Backend, BackendOption, BackendOptions, Result};
 
+use crate::ServerControl;
 use crate::directory::{self, OpenEngine, OpenKvStore};
 
 /// Generates one `#[test]` per law for both stores of a [`Backend`](d_engine_core::Backend), in the modules `storage_engine_laws`
@@ -55,9 +56,14 @@ impl<B: Backend, E: directory::Exceptions> directory::Exceptions for Stores<B, E
     const REFUSES_CLEANLY_WHEN_FULL: bool = E::REFUSES_CLEANLY_WHEN_FULL;
     // The node relies on the backend's own constant, so the laws must test that claim. The log's laws ask the open engine instead.
     const SURVIVES_POWER_LOSS: bool = B::SURVIVES_POWER_LOSS && !B::REBUILDS_DATA_AFTER_CRASH;
+    const DECLARED_OPTIONS: Option<&'static [BackendOption]> = Some(B::OPTIONS);
 
     fn crash_server() -> Result<()> {
         E::crash_server()
+    }
+
+    fn server_control() -> Option<Box<dyn ServerControl>> {
+        E::server_control()
     }
 
     fn backend_options() -> BackendOptions {

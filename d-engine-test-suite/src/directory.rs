@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use d_engine_core::{BackendOptions, Error, KvStore, StateMachine, StorageEngine};
+use d_engine_core::{BackendOption, BackendOptions, Error, KvStore, StateMachine, StorageEngine};
 use tempfile::TempDir;
 
-use crate::SimulatedDisk;
 use crate::kv_store_test::KvStoreBuilder;
 use crate::state_machine_test::StateMachineBuilder;
 use crate::storage_engine_test::StorageEngineBuilder;
+use crate::{ServerControl, SimulatedDisk};
 
 /// The guarantees that a backend does not provide, and how to reach its server. Pass the implementing type to
 /// [`backend_tests!`](crate::backend_tests).
@@ -29,6 +29,9 @@ pub trait Exceptions: Send + Sync + 'static {
     const REFUSES_CLEANLY_WHEN_FULL: bool = true;
     /// See [`KvStoreBuilder::survives_power_loss`].
     const SURVIVES_POWER_LOSS: bool = true;
+    /// The options of the backend under test, which `backend_tests!` sets.
+    #[doc(hidden)]
+    const DECLARED_OPTIONS: Option<&'static [BackendOption]> = None;
 
     /// See [`StorageEngineBuilder::crash_server`].
     ///
@@ -36,6 +39,11 @@ pub trait Exceptions: Send + Sync + 'static {
     /// The default returns `Unsupported`.
     fn crash_server() -> Result<(), Error> {
         Err(Error::unsupported("crashing the server"))
+    }
+
+    /// See [`StorageEngineBuilder::server_control`].
+    fn server_control() -> Option<Box<dyn ServerControl>> {
+        None
     }
 
     /// Returns the options with which [`backend_tests!`](crate::backend_tests) opens the stores, also in child processes.
@@ -145,6 +153,14 @@ macro_rules! answers_of_the_backend {
 
         fn crash_server(&self) -> Result<(), Error> {
             B::crash_server()
+        }
+
+        fn server_control(&self) -> Option<Box<dyn ServerControl>> {
+            B::server_control()
+        }
+
+        fn declared_options(&self) -> Option<(&'static [BackendOption], BackendOptions)> {
+            B::DECLARED_OPTIONS.map(|declared| (declared, B::backend_options()))
         }
 
         fn tells_torn_tail_from_damage(&self) -> bool {

@@ -10,6 +10,7 @@ mod model;
 mod performance;
 mod race;
 mod reopen;
+mod server;
 mod snapshot_matrix;
 pub mod state_machine_test;
 pub mod storage_engine_test;
@@ -21,8 +22,12 @@ pub use crash::process::Child;
 pub use directory::Exceptions;
 pub use entries::create_test_entry;
 pub use performance::time_appends;
+pub use server::control::ServerControl;
+pub use server::proxy::proxied;
+#[cfg(unix)]
+pub use server::proxy::proxied_socket;
 pub use snapshot_matrix::{content_digest, snapshot_matrix};
 pub(crate) use suite::__laws;
 pub use suite::law::{LawResult, Outcome, Violation, run_as_test};
 #[doc(hidden)]
-pub use suite::{check_law, check_law_strictly, check_performance, run_child};
+pub use suite::{check_law, check_law_strictly, check_performance, note_exceptions, run_child};

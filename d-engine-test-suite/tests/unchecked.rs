@@ -69,6 +69,14 @@ fn an_excepted_law_is_ignored_with_its_reason() {
 }
 
 #[test]
+fn the_summary_names_what_was_checked_and_what_was_excepted() {
+    let said = output_of("strict::");
+    let line = |start: &str| said.lines().find(|line| line.starts_with(start)).unwrap_or_default();
+    assert!(line("  checked: ").contains("normal operation") && !line("  checked: ").contains("kill -9"), "{said}");
+    assert!(line("  excepted: ").contains("kill -9"), "{said}");
+}
+
+#[test]
 #[should_panic = "the law `a_second_open_is_locked` was not checked: "]
 fn an_unchecked_law_that_is_not_excepted_fails() {
     check_law_strictly::<KvStoreTestSuite, _>("a_second_open_is_locked", module_path!(), || Volatile);
@@ -77,8 +85,8 @@ fn an_unchecked_law_that_is_not_excepted_fails() {
 #[test]
 fn without_a_list_of_exceptions_the_output_says_how_many_laws_did_not_hold() {
     let said = output_of("lenient::");
-    assert_eq!(said.matches(": NOT CHECKED: ").count(), 18, "{said}");
-    assert!(said.contains("known to hold; the test result counts the other 18 as passed"), "{said}");
+    assert_eq!(said.matches(": NOT CHECKED: ").count(), 35, "{said}");
+    assert!(said.contains("known to hold; the test result counts the other 35 as passed"), "{said}");
     let laws = said.split_once(" laws are known").unwrap().0.rsplit(' ').next().unwrap();
     assert!(said.contains(&format!("ok. {laws} passed")), "only laws count as passed: {said}");
 }

@@ -36,11 +36,12 @@ pub(crate) use full_disk::full_disk;
 pub use images::SimulatedDisk;
 pub(crate) use images::{Opens, images};
 pub(crate) use kill::kill;
+pub(crate) use outage::ONLY_KILLED;
 pub(crate) use power_cut::{open_is_durable, power_cut};
 use process::jobs::judged_within;
 pub(crate) use process::jobs::{answer, law_of, run_job};
 pub(crate) use second_process::second_process;
-pub(crate) use synced::{first_open, synced};
+pub(crate) use synced::{first_open, name_is_synced, synced};
 use tempfile::TempDir;
 pub(crate) use torn::{torn, torn_unless_synced};
 
@@ -155,8 +156,8 @@ impl<'a, S: Subject> Setup<'a, S> {
 
 const VOLATILE: &str = "the store is volatile";
 const NO_AT: &str = "the builder cannot open a store in a directory chosen by the suite; implement `at(dir)`";
-const NO_DIRECTORY: &str = "at(dir) returned None for one of the suite's directories";
-const NO_CHILD: &str = "this law reruns the test binary, but cannot determine which test to run; call `run_all_tests` \
+pub(crate) const NO_DIRECTORY: &str = "at(dir) returned None for one of the suite's directories";
+pub(crate) const NO_CHILD: &str = "this law reruns the test binary, but cannot determine which test to run; call `run_all_tests` \
     from the thread that runs the `#[test]`, or use a macro such as `storage_engine_tests!`";
 
 /// Has a law checked in another process, where a link can take the place of the builder's temporary directory: for builders

@@ -5,22 +5,26 @@ use std::path::{Path, PathBuf};
 use d_engine_core::Error;
 use d_engine_core::directory::create_durably;
 
-use super::location::{EXTERNAL, is_external};
+use super::location::{OUTSIDE, is_external};
 use super::mount::Ext4;
 use super::process::is_child;
 use super::process::writer::Writer;
 use super::subject::Subject;
 use super::{NO_AT, Setup};
-use crate::suite::law::{Early, Violation, missing, not_checked};
+use crate::suite::law::{Early, Outcome, Violation, held, missing, not_checked};
 use crate::suite::turns::Alone;
 
 const REMEDY: &str = "run the tests as root on Linux with ext4 and loop device support (in a container, use \
     --privileged and install e2fsprogs and mount)";
 
+pub(crate) const ONLY_KILLED: &str = "nothing was lost when the server was killed, but that does not show that it \
+    calls fsync; implement `ServerControl::cut_power`";
+
 pub(super) enum Outage {
     Kill,
     PowerCut(Ext4),
     ServerCrash { _turn: Alone },
+    ServerPowerCut { _turn: Alone },
 }
 
 impl Outage {
@@ -32,15 +36,26 @@ impl Outage {
         }
         // A child cannot make the laws in its parent wait.
         if is_child() {
-            return Err(not_checked(format!("{EXTERNAL}, and {NO_AT}")).into());
+            return Err(not_checked(format!("{OUTSIDE}, and {NO_AT}")).into());
         }
         let _turn = Alone::wait();
+        match setup.subject.cut_server_power() {
+            Err(Error::Unsupported { .. }) => {}
+            cut => return Ok(setup.why.ok("cut_power()", cut).map(|()| Self::ServerPowerCut { _turn })?),
+        }
         match setup.subject.crash_server() {
             Err(Error::Unsupported { .. }) => {
-                Err(not_checked(format!("{EXTERNAL}; implement `crash_server()` to check this law")).into())
+                Err(not_checked(format!("{OUTSIDE}; implement `server_control()` with `cut_power`")).into())
             }
-            crashed => Ok(setup.why.ok("crash_server()", crashed).map(|()| Self::ServerCrash { _turn })?),
+            crashed => {
+                Ok(setup.why.ok("crashing and restarting the server", crashed).map(|()| Self::ServerCrash { _turn })?)
+            }
         }
+    }
+
+    /// The outcome of a power-cut law that has found no fault with this outage.
+    pub(super) fn outcome(&self) -> Result<Outcome, Early> {
+        if let Self::ServerCrash { .. } = self { not_checked(ONLY_KILLED) } else { held() }
     }
 
     pub(super) fn name(&self) -> &'static str {
@@ -48,6 +63,7 @@ impl Outage {
             Self::Kill => "kill -9",
             Self::PowerCut(_) => "power cut",
             Self::ServerCrash { .. } => "server crash",
+            Self::ServerPowerCut { .. } => "power cut of the server",
         }
     }
 
@@ -79,8 +95,13 @@ impl Outage {
                 writer.kill()?;
                 setup.why.ok("remounting the file system", disk.remount())
             }
+            Self::ServerPowerCut { .. } => {
+                // The writer stops first, because an fsync that overlaps a simulated cut can succeed without effect.
+                writer.kill()?;
+                setup.why.ok("cut_power()", setup.subject.cut_server_power())
+            }
             Self::ServerCrash { .. } => {
-                setup.why.ok("crash_server()", setup.subject.crash_server())?;
+                setup.why.ok("crashing and restarting the server", setup.subject.crash_server())?;
                 writer.kill()
             }
         }

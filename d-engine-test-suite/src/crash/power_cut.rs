@@ -1,5 +1,5 @@
 //! Power cuts: a file system on a loop device that is shut down without writing what was not synced. If the data
-//! is outside the directory, its server crashes instead.
+//! is outside the directory, its server loses power instead, or at least crashes.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::process::writer::FOR_EVER;
 use super::{CrashLaw, Setup, largest, raced};
 use crate::crash::subject::{Style, Subject};
 use crate::model::is_quick;
-use crate::suite::law::{Early, Outcome, held};
+use crate::suite::law::{Early, Outcome};
 
 const CUTS: u64 = 8;
 const QUICK_CUTS: u64 = 2;
@@ -33,7 +33,7 @@ pub(crate) async fn power_cut<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcom
     }
     raced::check(&setup, &mut outage).await?;
     largest::check(&setup, &mut outage).await?;
-    held()
+    outage.outcome()
 }
 
 /// What a store shows after it was killed and opened is there after a power cut.
@@ -64,5 +64,5 @@ pub(crate) async fn open_is_durable<S: Subject>(law: CrashLaw<'_, S>) -> Result<
         state = setup.expect_state(&subject, &writer.history.possible, &when).await?;
         why.equal(&format!("{when}, the store's state"), setup.subject.describe(&state), shown)?;
     }
-    held()
+    outage.outcome()
 }

@@ -64,6 +64,9 @@ pub(crate) trait Subject: Sized {
     /// Crashes and restarts the server that holds the data.
     fn crash_server(&self) -> Result<(), Error>;
 
+    /// Cuts the power of the server that holds the data, and restarts it.
+    fn cut_server_power(&self) -> Result<(), Error>;
+
     /// The sizes that the store accepts.
     fn limits(&self, _store: &Self::Store) -> StoreLimits {
         StoreLimits::FULL
@@ -133,7 +136,17 @@ macro_rules! from_builder {
         }
 
         fn crash_server(&self) -> Result<(), d_engine_core::Error> {
-            self.0.crash_server()
+            match self.0.server_control() {
+                Some(server) => server.kill().and_then(|()| server.start()),
+                None => self.0.crash_server(),
+            }
+        }
+
+        fn cut_server_power(&self) -> Result<(), d_engine_core::Error> {
+            self.0
+                .server_control()
+                .ok_or_else(|| d_engine_core::Error::unsupported("controlling the server"))?
+                .cut_power()
         }
 
         fn refuses_cleanly_when_full(&self) -> bool {

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use super::location::why_no_server;
 use super::strace::disk_model::{DiskModel, Survivors};
 use super::strace::syscalls::Call;
 use super::strace::{Images, Step, Traced};
@@ -41,6 +42,35 @@ pub(crate) async fn synced<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, 
         }
     }
     setup.why.holds("the writer process completes at least one durable call", durable > 0, "none")?;
+    held()
+}
+
+/// The directory of a store on a server survives a crash during the first open, and a power cut after the first flush.
+///
+/// The server cannot be taken back in time, so each image is compared with the last state of its writer.
+pub(crate) async fn name_is_synced<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Early> {
+    if let Some(why) = why_no_server(&law.store).await {
+        return not_checked(why);
+    }
+    let setup = Setup::local_or_external(law).await?;
+    setup.expect_to_survive_power_loss()?;
+    let images = Images::new(&setup)?;
+    let traced = Traced::run(&setup, &[(Style::Unflushed, 1), (Style::Flush, 1)])?;
+    let mut replay = traced.replay(&setup);
+    while replay.step()?.is_some() {}
+    expect_synced(&images, &replay.disk, replay.state(), "the first flush()").await?;
+    setup.remove(&traced.place)?;
+    let traced = Traced::run(&setup, &[(Style::Mixed, 0)])?;
+    let mut replay = traced.replay(&setup);
+    let mut random = fastrand::Rng::with_seed(1);
+    while let Some(step) = replay.step()? {
+        let Step::Changed(call) = step else { continue };
+        for (what, mut survivors) in crashes(&setup, &mut random) {
+            let when = format!("after {what} immediately following {} in the first open", words(&call));
+            let subject = images.make(&replay.disk, &mut *survivors)?;
+            setup.expect_state(&subject, &[subject.empty()], &when).await?;
+        }
+    }
     held()
 }
 

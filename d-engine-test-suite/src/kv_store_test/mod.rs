@@ -15,7 +15,7 @@ use crate::suite::diagnosis::forgets_everything;
 use crate::suite::law::unwinding;
 use crate::suite::{self, Law, Suite};
 
-mod call;
+pub(crate) mod call;
 pub mod laws;
 mod reference;
 mod subject;
@@ -81,6 +81,7 @@ macro_rules! __kv_store_laws {
                 replaced_values_stay_away_after_a_delete
                 a_second_open_is_locked
                 two_directories_are_independent
+                a_store_moves_with_its_directory
                 random_histories_match_the_model
                 sizes_up_to_the_limits_are_stored
                 scans_cross_pages_with_any_keys
@@ -102,6 +103,22 @@ macro_rules! __kv_store_laws {
                 damage_below_an_open_store_is_noticed
                 a_failed_write_or_sync_is_an_error
                 a_full_disk_is_clean_and_retryable
+                the_name_of_the_data_is_synced
+                calls_work_on_any_thread
+                the_connection_string_is_secret
+                a_copied_directory_has_one_writer
+                a_reconnect_notices_another_owner
+                an_open_store_survives_a_server_crash
+                an_outage_is_unavailable_and_retryable
+                lost_writes_are_noticed
+                missing_data_is_never_an_empty_store
+                a_damaged_name_is_never_an_empty_store
+                damage_in_the_server_is_corrupt
+                a_full_server_is_clean_and_retryable
+                a_rejected_write_is_an_error
+                a_lost_connection_is_safe_to_retry
+                a_late_write_changes_nothing
+                bulk_reads_share_round_trips
             }
         }
     };
@@ -139,7 +156,8 @@ impl KvStoreTestSuite {
 
 impl<B: KvStoreBuilder> Suite<B> for KvStoreTestSuite {
     const NAME: &'static str = SUITE;
-    const ADDED_LAWS: &'static [&'static str] = &["two_directories_are_independent", "what_open_shows_is_durable"];
+    const ADDED_LAWS: &'static [&'static str] =
+        &["two_directories_are_independent", "a_store_moves_with_its_directory", "what_open_shows_is_durable"];
 
     fn laws() -> Vec<Law<B>> {
         crate::__kv_store_laws! { __laws { laws } }

@@ -18,7 +18,7 @@ use crate::suite::{self, Law, Suite};
 
 pub mod laws;
 mod reference;
-mod subject;
+pub(crate) mod subject;
 
 /// By which other processes know this suite.
 const SUITE: &str = "storage engine";
@@ -85,6 +85,7 @@ macro_rules! __storage_engine_laws {
                 removed_entries_stay_away_after_a_purge
                 a_second_open_is_locked
                 two_directories_are_independent
+                a_store_moves_with_its_directory
                 random_histories_match_the_model
                 sizes_up_to_the_limits_are_stored
                 concurrent_calls_match_the_model
@@ -110,6 +111,22 @@ macro_rules! __storage_engine_laws {
                 a_full_disk_is_clean_and_retryable
                 purge_shrinks_disk_use
                 purge_succeeds_over_damaged_entries
+                the_name_of_the_data_is_synced
+                calls_work_on_any_thread
+                the_connection_string_is_secret
+                a_copied_directory_has_one_writer
+                a_reconnect_notices_another_owner
+                an_open_store_survives_a_server_crash
+                an_outage_is_unavailable_and_retryable
+                lost_writes_are_noticed
+                missing_data_is_never_an_empty_store
+                a_damaged_name_is_never_an_empty_store
+                damage_in_the_server_is_corrupt
+                a_full_server_is_clean_and_retryable
+                a_rejected_write_is_an_error
+                a_lost_connection_is_safe_to_retry
+                a_late_write_changes_nothing
+                bulk_reads_share_round_trips
             }
         }
     };
@@ -147,7 +164,8 @@ impl StorageEngineTestSuite {
 
 impl<B: StorageEngineBuilder> Suite<B> for StorageEngineTestSuite {
     const NAME: &'static str = SUITE;
-    const ADDED_LAWS: &'static [&'static str] = &["two_directories_are_independent"];
+    const ADDED_LAWS: &'static [&'static str] =
+        &["two_directories_are_independent", "a_store_moves_with_its_directory"];
 
     fn laws() -> Vec<Law<B>> {
         crate::__storage_engine_laws! { __laws { laws } }

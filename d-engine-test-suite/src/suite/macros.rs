@@ -79,6 +79,8 @@ macro_rules! __tests {
             #[allow(unused_imports, reason = "the builder expression may name anything of the surrounding module")]
             use super::*;
 
+            const __EXCEPTIONS: &[(&str, &str)] = &[$( (stringify!($except), $reason) ),*];
+
             // Marks the test of each excepted law as ignored.
             macro_rules! __test_of_law {
                 $( ($except $d test:item) => { #[test] #[ignore = $reason] $d test }; )*
@@ -87,11 +89,13 @@ macro_rules! __tests {
 
             $(
                 __test_of_law! { $law fn $law() {
+                    $crate::note_exceptions(module_path!(), __EXCEPTIONS);
                     $crate::$check::<$suite, _>(stringify!($law), module_path!(), || $builder);
                 } }
             )*
             $(
                 __test_of_law! { $crash_law fn $crash_law() {
+                    $crate::note_exceptions(module_path!(), __EXCEPTIONS);
                     $crate::$check::<$suite, _>(stringify!($crash_law), module_path!(), || $builder);
                 } }
             )*
@@ -143,12 +147,23 @@ macro_rules! shared_builder_methods {
             None
         }
 
-        /// Crashes the server that holds the data, so that it loses whatever it has not made durable, and returns once it accepts
-        /// connections again. If the data is outside the directory, the power-cut laws call this instead of cutting the power. They
-        /// require `at`, and the other laws of this process wait for them.
+        /// Returns the hooks for the server that holds the data, if it is [outside the directory](crate#stores-outside-the-directory).
+        /// The laws that use them also require `at`.
+        fn server_control(&self) -> Option<Box<dyn crate::ServerControl>> {
+            None
+        }
+
+        /// Returns the options of the backend under test, and their values.
+        #[doc(hidden)]
+        fn declared_options(&self) -> Option<(&'static [d_engine_core::BackendOption], d_engine_core::BackendOptions)> {
+            None
+        }
+
+        /// Crashes the server that holds the data, and returns once it accepts connections again. Prefer
+        /// [`server_control`](Self::server_control), which replaces this method and enables more laws.
         ///
         /// # Errors
-        /// The default returns `Unsupported`, and those laws are then not checked. Any other error fails the law.
+        /// The default returns `Unsupported`, and server crashes are then not checked. Any other error fails the law.
         fn crash_server(&self) -> Result<(), d_engine_core::Error> {
             Err(d_engine_core::Error::unsupported("crashing the server"))
         }

@@ -7,6 +7,7 @@ pub(crate) mod law;
 mod macros;
 mod report;
 pub(crate) mod show;
+mod summary;
 pub(crate) mod turns;
 
 use std::collections::BTreeMap;
@@ -18,9 +19,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use d_engine_core::Error;
+use d_engine_core::sync::lock;
 use law::{LawResult, Outcome, conclude, not_checked, on_a_runtime, panicked, say, unwinding, weigh};
 pub(crate) use macros::{__laws, shared_builder_methods};
 use report::Report;
+use summary::{Summary, is_server_law};
 use turns::Shared;
 
 use crate::crash::process::{Child, is_child, job};
@@ -83,24 +86,20 @@ async fn check_by_name<S: Suite<B>, B: Sync>(name: &str, builder: &B, child: &Ch
     }
 }
 
+/// The results so far of each module of tests.
+static SUMMARIES: Mutex<BTreeMap<String, Summary>> = Mutex::new(BTreeMap::new());
+
+/// Records the laws that the module with that path ignores, so that its summary does not wait for them.
+pub fn note_exceptions(module_path: &str, exceptions: &[(&str, &'static str)]) {
+    let mut summaries = lock(&SUMMARIES);
+    let summary = summaries.entry(module_path.to_owned()).or_default();
+    exceptions.iter().for_each(|(law, reason)| summary.add_exception(law, reason));
+}
+
 /// Checks one law as the body of a `#[test]` in the module with that path. The test also passes if the law was not checked or is
-/// a known failure, so the module's last law prints how many laws did not hold.
+/// a known failure.
 pub fn check_law<S: Suite<B>, B: Sync>(name: &str, module_path: &str, builder: fn() -> B) {
-    /// For each module, whether each of its finished laws held.
-    static FINISHED: Mutex<BTreeMap<String, Vec<bool>>> = Mutex::new(BTreeMap::new());
-    let result = result_of::<S, B>(name, module_path, builder);
-    let is_held = matches!(result, Ok(Outcome::Held));
-    conclude(name, result);
-    let mut finished = FINISHED.lock().expect("lock poisoned");
-    let laws = finished.entry(module_path.to_owned()).or_default();
-    laws.push(is_held);
-    let (all, held) = (laws.len(), laws.iter().filter(|is_held| **is_held).count());
-    if all == S::laws().len() && held < all {
-        say(&format!(
-            "{module_path}: only {held} of {all} laws are known to hold; the test result counts the other {} as passed",
-            all - held
-        ));
-    }
+    conclude(name, summarized::<S, B>(name, module_path, builder));
 }
 
 /// Like [`check_law`], but the test passes only if the law holds.
@@ -109,13 +108,27 @@ pub fn check_law<S: Suite<B>, B: Sync>(name: &str, module_path: &str, builder: f
 /// Panics if the law is broken or was not checked.
 pub fn check_law_strictly<S: Suite<B>, B: Sync>(name: &str, module_path: &str, builder: fn() -> B) {
     let fix = "remove the cause, or add the law to the macro's `except` list, which marks its test as ignored";
-    match result_of::<S, B>(name, module_path, builder) {
-        Ok(Outcome::NotChecked { why }) if !S::ADDED_LAWS.contains(&name) => {
+    // Released programs list neither the newer laws, nor the power cuts for which their server crashes.
+    let is_added = S::ADDED_LAWS.contains(&name) || is_server_law(name);
+    match summarized::<S, B>(name, module_path, builder) {
+        Ok(Outcome::NotChecked { why }) if !is_added && why != crash::ONLY_KILLED => {
             panic!("the law `{name}` was not checked: {why}\n  fix: {fix}")
         }
         Ok(Outcome::KnownFailure { evidence }) => panic!("the law `{name}` is known to fail: {evidence}\n  fix: {fix}"),
         result => conclude(name, result),
     }
+}
+
+/// Checks one law, and prints the module's summary if it was the last.
+fn summarized<S: Suite<B>, B: Sync>(name: &str, module_path: &str, builder: fn() -> B) -> LawResult {
+    let result = result_of::<S, B>(name, module_path, builder);
+    let mut summaries = lock(&SUMMARIES);
+    let summary = summaries.entry(module_path.to_owned()).or_default();
+    summary.add(name, &result);
+    if S::laws().iter().all(|law| summary.has(law.name)) {
+        say(&format!("{module_path}: {}{}", summary.totals(), summary.guarantees()));
+    }
+    result
 }
 
 /// Checks one law, and adds a remedy to a violation if the suite can find one.
@@ -125,7 +138,8 @@ fn result_of<S: Suite<B>, B: Sync>(name: &str, module_path: &str, builder: fn() 
         let (builder, child) = (builder(), Child::of(module_path));
         let result = unwinding(check_by_name::<S, B>(name, &builder, &child)).await.and_then(|result| result);
         match weigh(name, S::known_failures(&builder), result) {
-            Err(mut violation) => {
+            // No basic law disturbs the server, so none would explain such a failure.
+            Err(mut violation) if !is_server_law(name) => {
                 // A law that crashes the server has given up its share.
                 let _turn = Shared::wait();
                 if let Some(simpler) = simplest_failure::<S, B>(name, &builder).await {

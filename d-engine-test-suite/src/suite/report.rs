@@ -5,14 +5,15 @@ use std::fmt::{self, Debug};
 use d_engine_core::Error;
 
 use crate::suite::law::{LawResult, Outcome, Violation, say};
+use crate::suite::summary::Summary;
 
 /// Collects the laws of one run.
 #[derive(Default)]
 pub(super) struct Report {
     held: usize,
     known_failures: usize,
-    /// Reasons, and the laws that were not checked for them.
-    not_checked: Vec<(String, Vec<&'static str>)>,
+    not_checked: usize,
+    summary: Summary,
     broken: Vec<Finding>,
 }
 
@@ -24,12 +25,10 @@ struct Finding {
 
 impl Report {
     pub(super) fn add(&mut self, law: &'static str, result: LawResult) {
+        self.summary.add(law, &result);
         match result {
             Ok(Outcome::Held) => self.held += 1,
-            Ok(Outcome::NotChecked { why }) => match self.not_checked.iter_mut().find(|(reason, _)| *reason == why) {
-                Some((_, laws)) => laws.push(law),
-                None => self.not_checked.push((why, vec![law])),
-            },
+            Ok(Outcome::NotChecked { .. }) => self.not_checked += 1,
             Ok(Outcome::KnownFailure { evidence }) => {
                 self.known_failures += 1;
                 say(&format!("law {law}: known failure: {evidence}"));
@@ -50,13 +49,11 @@ impl Report {
     /// # Errors
     /// `Backend` with every broken law, after what is to be done if one cause is known for them.
     pub(super) fn finish(self, suite: &str, remedy: Option<&'static str>) -> Result<(), Error> {
-        let not_checked: usize = self.not_checked.iter().map(|(_, laws)| laws.len()).sum();
-        for (why, laws) in &self.not_checked {
-            say(&format!("{suite}: NOT CHECKED: {}\n  because: {why}", laws.join(", ")));
-        }
         let broken: usize = self.broken.iter().map(|finding| finding.laws.len()).sum();
-        let (held, known) = (self.held, self.known_failures);
-        say(&format!("{suite}: {held} passed, {broken} failed, {not_checked} not checked, {known} known failures"));
+        let Self { held, not_checked, known_failures, .. } = self;
+        let totals =
+            format!("{held} passed, {broken} failed, {not_checked} not checked, {known_failures} known failures");
+        say(&format!("{suite}: {totals}{}", self.summary.guarantees()));
         if self.broken.is_empty() { Ok(()) } else { Err(Error::backend(Broken { remedy, findings: self.broken })) }
     }
 }

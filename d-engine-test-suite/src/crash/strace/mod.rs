@@ -48,7 +48,7 @@ fn strace_works(dir: &Path) -> Result<(), String> {
 
 /// What was seen of a process that wrote a history into an empty directory.
 pub(crate) struct Traced {
-    place: PathBuf,
+    pub(super) place: PathBuf,
     lines: Vec<(usize, usize, String)>,
     styles: Vec<Style>,
 }

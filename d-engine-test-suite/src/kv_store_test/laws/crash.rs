@@ -16,6 +16,10 @@ crash_laws! { KvStoreBuilder:
     what_is_flushed_is_synced = synced of Kv,
         "the log is purged after flush() or replace_all() returns, so lost data cannot be recovered from \
          the log";
+    /// If the data is on a server, the files that name it are created atomically, and synced before a flush returns.
+    the_name_of_the_data_is_synced = name_is_synced of Kv,
+        "a store that loses the name of its data in a power cut opens empty or not at all, although the server has \
+         every write";
     /// Killing the process loses no flushed write and leaves no partial batch.
     kill_nine_loses_nothing_flushed = kill of Kv,
         "each batch updates the data and the last applied log id together, so it must be atomic; the log is purged \

@@ -4,6 +4,7 @@ mod content;
 mod crash;
 mod model;
 mod reopen;
+mod server;
 
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ pub use crash::*;
 use d_engine_core::{Direction, Error, KeyRange, KvStore, KvView, Result, WriteBatch};
 pub use model::*;
 pub use reopen::*;
+pub use server::*;
 
 use super::KvStoreBuilder;
 use crate::reopen::open_again;

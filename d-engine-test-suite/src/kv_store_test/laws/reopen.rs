@@ -5,7 +5,7 @@ use std::sync::Arc;
 use d_engine_core::{Direction, Error, KeyRange, KvStore, WriteBatch};
 
 use super::{KvStoreBuilder, Pair, expect_content, fresh, numbered, of_every_kind, pair, puts, reopen};
-use crate::crash::location::independent;
+use crate::crash::location::{independent, moved};
 use crate::crash::redirect::BuilderIn;
 use crate::kv_store_test::subject::Kv;
 use crate::model::data::MANY;
@@ -167,4 +167,9 @@ pub async fn a_second_open_is_locked<B: KvStoreBuilder>(builder: &B) -> LawResul
 /// A new directory yields an empty store that shares no data with the store of another directory.
 pub async fn two_directories_are_independent<B: KvStoreBuilder>(builder: &B) -> LawResult {
     independent(Kv(BuilderIn::OwnDirectory(builder))).await
+}
+
+/// A store keeps its contents when its directory is renamed or moved to another volume, and the old path yields an empty store.
+pub async fn a_store_moves_with_its_directory<B: KvStoreBuilder>(builder: &B) -> LawResult {
+    moved(Kv(BuilderIn::OwnDirectory(builder))).await
 }

@@ -34,6 +34,10 @@ crash_laws! { StorageEngineBuilder:
     a_saved_vote_is_synced = synced of Vote,
         "a node sends its vote as soon as the vote is saved; if the saved vote is lost, \
          the node can vote twice in one term";
+    /// If the data is on a server, the files that name it are created atomically, and synced before a flush returns.
+    the_name_of_the_data_is_synced = name_is_synced of Log,
+        "a store that loses the name of its data in a power cut opens empty or not at all, although the server has \
+         every write";
     /// Killing the process loses no flushed write and leaves no partly applied call.
     kill_nine_loses_nothing_flushed = kill of Log,
         "flushed entries are acknowledged, so a missing entry or a partial batch can mean the loss of a \

@@ -8,6 +8,7 @@ mod model;
 mod readers;
 mod removed;
 mod reopen;
+mod server;
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ pub use model::*;
 pub use readers::*;
 pub use removed::*;
 pub use reopen::*;
+pub use server::*;
 
 use super::StorageEngineBuilder;
 use crate::reopen::open_again;

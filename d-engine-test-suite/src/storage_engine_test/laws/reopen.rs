@@ -3,7 +3,7 @@
 use d_engine_core::{Entry, EntryKind, Error, LogId, LogStore, LogSummary, StorageEngine};
 
 use super::{StorageEngineBuilder, expect_log, fresh, reopen};
-use crate::crash::location::independent;
+use crate::crash::location::{independent, moved};
 use crate::crash::redirect::BuilderIn;
 use crate::entries::{batch, entries, of_every_kind};
 use crate::reopen::open_again;
@@ -230,4 +230,10 @@ pub async fn a_second_open_is_locked<B: StorageEngineBuilder>(builder: &B) -> La
 pub async fn two_directories_are_independent<B: StorageEngineBuilder>(builder: &B) -> LawResult {
     independent(Log(BuilderIn::OwnDirectory(builder))).await?;
     independent(Vote(BuilderIn::OwnDirectory(builder))).await
+}
+
+/// A store keeps its contents when its directory is renamed or moved to another volume, and the old path yields an empty store.
+pub async fn a_store_moves_with_its_directory<B: StorageEngineBuilder>(builder: &B) -> LawResult {
+    moved(Vote(BuilderIn::OwnDirectory(builder))).await?;
+    moved(Log(BuilderIn::OwnDirectory(builder))).await
 }
