@@ -1,5 +1,6 @@
 //! Measures the laws with cargo-mutants: mutates copies of adaptors whose only tests are the laws.
 
+pub(crate) mod postgres;
 mod sample;
 
 use std::collections::BTreeSet;

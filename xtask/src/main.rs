@@ -122,6 +122,8 @@ enum Task {
     Mutants(Forwarded),
     /// Mutates storage adaptors with cargo-mutants, and lists the mutants that pass every law
     AdaptorMutants(adaptor_mutants::Arguments),
+    /// Breaks each rule for servers in the PostgreSQL example, and checks that its law fails
+    PostgresMutants(adaptor_mutants::postgres::Arguments),
     #[command(disable_help_flag = true)]
     /// Runs nodes as processes under random faults and checks every response, as in `chaos --minutes 30 --nodes 5`
     Chaos(Forwarded),
@@ -197,6 +199,7 @@ fn run_task() -> Result<(), Failed> {
         // With debug assertions, which notice some breaches before they do harm.
         Task::Mutants(Forwarded { arguments }) => raft_example("mutants", &[], &arguments),
         Task::AdaptorMutants(arguments) => adaptor_mutants::check(&arguments),
+        Task::PostgresMutants(arguments) => adaptor_mutants::postgres::check(&arguments),
         Task::Package(arguments) => package::package(&arguments),
         Task::Dist(arguments) => dist::dist(&arguments),
         Task::Upgrade(Forwarded { arguments }) => upgrade::upgrade(&arguments),

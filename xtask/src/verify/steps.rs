@@ -459,6 +459,8 @@ pub(super) const STEPS: &[Step] = &[
         Tests(concat!("--locked -p unify-features -p postgres-cluster --features=postgres-cluster/backup", timed!())),
     )
     .with(POSTGRES),
+    step(Postgres, "postgres-mutants", "the laws catch each mistake made in the example", Xtask("postgres-mutants"))
+        .with(POSTGRES),
     step(Postgres, "adaptors", "a third crate uses two adaptors from git and from packages", Xtask("package --adaptors"))
         .with(POSTGRES),
     // These steps come last, because they replace the binary with one that includes RocksDB.
