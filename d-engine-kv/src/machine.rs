@@ -102,6 +102,8 @@ pub struct KvStateMachine {
     /// The results of the parts that the last call of `apply` wrote before it failed.
     unreported: Mutex<Vec<ApplyResult>>,
     has_background_work: AtomicBool,
+    /// Whether the last tick had no room to remove deleted data.
+    is_removal_waiting: AtomicBool,
     running: AtomicBool,
 }
 
@@ -190,6 +192,7 @@ impl KvStateMachine {
             value_len_max: VALUE_LEN_DEFAULT,
             unreported: Mutex::default(),
             has_background_work: AtomicBool::new(false),
+            is_removal_waiting: AtomicBool::new(false),
             running: AtomicBool::new(false),
         })
     }
@@ -353,10 +356,14 @@ impl KvStateMachine {
         let started = Instant::now();
         let has_time = || started.elapsed() < self.tick_budget && !self.store.is_congested();
         // After an error, the next regular tick retries. If the store has failed, the next chunk reports that.
-        let has_more = match (self.sweep(&has_time), self.maintain_history(&has_time)) {
-            (Ok(has_deletions), Ok(has_history)) => has_deletions || has_history,
-            _ => false,
-        };
+        let outcomes = [self.sweep(&has_time), self.maintain_history(&has_time)];
+        let has_more = matches!(outcomes, [Ok(true), Ok(_)] | [Ok(_), Ok(true)]);
+        let refusal = outcomes.into_iter().filter_map(Result::err).find(|error| matches!(error, Error::NoSpace { .. }));
+        if !self.is_removal_waiting.swap(refusal.is_some(), Ordering::Relaxed)
+            && let Some(error) = refusal
+        {
+            tracing::warn!(%error, "the removal of deleted data is paused until there is room");
+        }
         let is_measuring = self.measure_data().unwrap_or(false);
         self.has_background_work.store((has_more || is_measuring) && !self.store.is_congested(), Ordering::Relaxed);
     }
