@@ -138,13 +138,7 @@ impl Directory {
     /// until it is reopened, so a full disk must be detected in advance.
     #[cfg(unix)]
     pub(crate) fn check_space(&self, bytes: u64) -> Result<()> {
-        let space = rustix::fs::fstatvfs(&self.handle).map_err(io::Error::from);
-        let space = space.map_err(self.failed("checking the free space"))?;
-        // Some file systems report no sizes at all.
-        if space.f_blocks > 0 && space.f_bavail.saturating_mul(space.f_frsize) < bytes + RESERVE_BYTES {
-            return Err(Error::NoSpace { doing: format!("writing to {}", self.path.display()) });
-        }
-        Ok(())
+        d_engine_core::space::check_free("writing to the store", bytes + RESERVE_BYTES, &self.handle, &self.path)
     }
 
     /// The free space is not known on Windows.

@@ -120,14 +120,7 @@ impl Directory {
     }
 
     pub(crate) fn check_free(&self, doing: &str, bytes: u64) -> Result<()> {
-        let found = rustix::fs::fstatvfs(&self.held).map_err(|error| {
-            Error::io(format!("checking the free space in {}", self.open.path().display()), error.into())
-        })?;
-        // Some file systems report no sizes at all.
-        if found.f_blocks == 0 || found.f_bavail.saturating_mul(found.f_frsize) >= bytes {
-            return Ok(());
-        }
-        Err(Error::NoSpace { doing: format!("{doing} in {}", self.open.path().display()) })
+        d_engine_core::space::check_free(doing, bytes, &self.held, self.open.path())
     }
 }
 

@@ -26,6 +26,8 @@ pub mod slot;
 pub mod snapshot;
 mod snapshot_metadata;
 #[doc(hidden)]
+pub mod space;
+#[doc(hidden)]
 pub mod sync;
 
 #[doc(hidden)]

@@ -58,6 +58,30 @@ pub fn device(file: &Metadata) -> u64 {
     0
 }
 
+/// Something that identifies a file system.
+#[derive(Clone, Copy)]
+#[cfg_attr(windows, expect(dead_code))]
+pub(crate) enum OnVolume<'a> {
+    Path(&'a Path),
+    File(&'a File),
+}
+
+/// Returns the total and the free bytes of a file system. Some report a total of 0.
+#[cfg(unix)]
+pub(crate) fn volume_bytes(place: OnVolume<'_>) -> Option<[u64; 2]> {
+    let space = match place {
+        OnVolume::Path(path) => rustix::fs::statvfs(path).ok()?,
+        OnVolume::File(file) => rustix::fs::fstatvfs(file).ok()?,
+    };
+    Some([space.f_blocks, space.f_bavail].map(|blocks| blocks.saturating_mul(space.f_frsize)))
+}
+
+/// The size of a file system is not known on Windows.
+#[cfg(windows)]
+pub(crate) fn volume_bytes(_: OnVolume<'_>) -> Option<[u64; 2]> {
+    None
+}
+
 /// Converts bytes to a path. On Windows, invalid UTF-8 is replaced.
 pub fn os_string(bytes: Vec<u8>) -> OsString {
     #[cfg(unix)]

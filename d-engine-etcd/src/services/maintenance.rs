@@ -61,14 +61,10 @@ pub(crate) async fn space(backend: &Backend) -> Result<Space> {
     let node = backend.node.clone();
     let measure = move || match node.quota() {
         Some(quota) => (quota.data_bytes, quota.max_bytes),
-        #[cfg(windows)]
-        None => (node.size_on_disk(), u64::MAX),
-        #[cfg(unix)]
         None => {
-            let (used, disk) = (node.size_on_disk(), rustix::fs::statvfs(&node.config().node.data_dir));
-            // Some file systems report no sizes at all.
-            let disk = disk.ok().filter(|disk| disk.f_blocks > 0);
-            (used, disk.map_or(u64::MAX, |disk| used.saturating_add(disk.f_bavail.saturating_mul(disk.f_frsize))))
+            let used = node.size_on_disk();
+            let volume = d_engine_core::space::Volume::of(&node.config().node.data_dir);
+            (used, volume.map_or(u64::MAX, |volume| used.saturating_add(volume.free)))
         }
     };
     let (used, quota) = blocking(&backend.sizes, measure).await?;

@@ -53,10 +53,8 @@ impl Vfs for OsDisk {
         directory::make_private(path)
     }
 
-    #[cfg(unix)]
     fn free_bytes(&self, path: &Path) -> Option<u64> {
-        let space = rustix::fs::statvfs(path).ok().filter(|space| space.f_blocks > 0)?;
-        Some(space.f_bavail.saturating_mul(space.f_frsize))
+        d_engine_core::space::Volume::of(path).map(|volume| volume.free)
     }
 
     fn try_lock(&self, path: &Path) -> io::Result<Option<Box<dyn VfsLock>>> {

@@ -6,6 +6,5 @@ pub(crate) mod overflow;
 pub(crate) mod removal;
 pub(crate) mod retry;
 pub(crate) mod scan;
-pub(crate) mod space;
 pub(crate) mod staging;
 pub(crate) mod undo;

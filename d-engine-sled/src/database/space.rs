@@ -3,12 +3,11 @@
 use std::sync::atomic::Ordering;
 
 use d_engine_core::sync::lock;
-use d_engine_core::{Error, Result};
+use d_engine_core::{Result, space};
 
 use super::Database;
 
 /// The space that a write leaves free, for sled's buffered writes and its cleaning of old segments.
-#[cfg(unix)]
 const RESERVE_BYTES: u64 = 16 << 20;
 /// sled does not limit the writes that wait for the disk, so a write waits for them after this many bytes.
 const BUFFERED_BYTES_MAX: usize = 2 << 20;
@@ -31,20 +30,9 @@ impl Database {
 
     /// Returns `NoSpace` unless `bytes` can be written without using the reserve. After a failed write, sled rejects all calls until it
     /// is reopened, so a full disk must be detected in advance.
-    #[cfg(unix)]
     pub(crate) fn check_space(&self, bytes: usize) -> Result<()> {
-        let Ok(space) = rustix::fs::fstatvfs(&self.file) else { return Ok(()) };
         // sled writes a pair again whenever its page is consolidated or split.
-        if space.f_blocks > 0 && space.f_bavail.saturating_mul(space.f_frsize) < RESERVE_BYTES + 4 * bytes as u64 {
-            return Err(Error::NoSpace { doing: format!("writing to {}", self.open.path().display()) });
-        }
-        Ok(())
-    }
-
-    /// The free space is not known on Windows.
-    #[cfg(windows)]
-    pub(crate) fn check_space(&self, _bytes: usize) -> Result<()> {
-        Ok(())
+        space::check_free("writing to the store", RESERVE_BYTES + 4 * bytes as u64, &self.file, self.open.path())
     }
 
     /// Flushes, and makes sled delete the files of large pages that were replaced or removed.

@@ -12,9 +12,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
+use d_engine_core::space::{Margins, Volume};
 use d_engine_core::{Direction, KeyRange};
-
-use crate::store::space::Space;
 
 /// Each read consults every run. This also bounds the size of the file.
 const RUNS_MAX: usize = 128;
@@ -134,9 +133,8 @@ impl Spill {
 
     /// Leaves the node's margin of free space, and most of the rest, to the log, the store and the snapshot.
     fn file_bytes_max(&self) -> u64 {
-        const MARGIN_BYTES: u64 = 512 << 20;
         const BYTES_IF_UNKNOWN: u64 = 64 << 20;
-        Space::around(&self.file).map_or(BYTES_IF_UNKNOWN, |space| space.free.saturating_sub(MARGIN_BYTES) / 8)
+        Volume::around(&self.file).map_or(BYTES_IF_UNKNOWN, |volume| Margins::on(volume, true).spare(volume.free) / 8)
     }
 }
 

@@ -59,7 +59,7 @@ pub(crate) fn is_root() -> bool {
 }
 
 pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
-    rustix::fs::statvfs(path).ok().map(|space| space.f_bavail * space.f_frsize)
+    d_engine_core::space::Volume::of(path).map(|volume| volume.free)
 }
 
 /// `FS_IOC_SHUTDOWN` without writing the journal.
