@@ -304,13 +304,13 @@ pub mod state_machine {
 pub mod storage {
     pub use crate::data_dir::engine_name::engine_of;
     pub use crate::data_dir::renewed::open_renewed;
-    #[doc(hidden)]
-    pub use d_engine_core::foreign_text;
     pub use d_engine_core::{
         Backend, BackendOption, BackendOptions, Bytes, Checkpoints, Direction, Entry, EntryKind, Error, HardState,
         KeyRange, KvLog, KvStorageEngine, KvStore, KvView, LogId, LogStore, LogSummary, MetaStore, Remedy, Result,
         Scrubber, StorageEngine, StoreLimits, StoreMetric, WriteBatch, WriteOp, async_trait, directory, scrub_pairs,
     };
+    #[doc(hidden)]
+    pub use d_engine_core::{foreign_text, space};
 }
 
 /// Disaster recovery: create a new cluster from an archive, or from a surviving data directory after quorum is lost.

@@ -287,13 +287,24 @@ impl Applier {
     fn install(&mut self, last_included: LogId, events: &EventLoop) {
         self.checks.iter_mut().for_each(Checks::interrupt);
         let queue = Arc::clone(&self.snapshots.queue);
-        // A shortage leaves the old state, so the installation can be retried.
+        // After any other error, the state may already have been replaced, so only this file can complete the installation.
+        let mut is_state_intact = true;
         let install = || match self.snapshots.install(last_included) {
-            Err(Error::Io { doing, source }) => Err(Error::refused(doing, source)),
-            result => result,
+            Err(error @ Error::NoSpace { .. }) if is_state_intact => Ok(Err(error)),
+            Err(error) => {
+                is_state_intact = false;
+                Err(if let Error::Io { doing, source } = error { Error::refused(doing, source) } else { error })
+            }
+            Ok(()) => Ok(Ok(())),
         };
         let ok = match retry_while_short("installing a snapshot", events, || is_over(&queue), install) {
-            Ok(()) => true,
+            Ok(Ok(())) => true,
+            // Waiting here would keep the node from voting, and from accepting a smaller snapshot. It refuses the next offers instead.
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "a received snapshot does not fit; keeping the previous state");
+                self.snapshots.store.discard(last_included, false);
+                false
+            }
             Err(error) if error.severity() == Severity::Retryable => {
                 self.gave_up = true;
                 // The installation resumes at the next start.

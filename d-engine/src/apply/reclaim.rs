@@ -8,6 +8,7 @@ use d_engine_core::release_free_memory;
 
 use super::snapshots::Snapshots;
 use super::trimmer::CacheTrimmer;
+use crate::damage::is_disk_full;
 use crate::util::threads::spawn;
 
 /// Less than this is not worth returning.
@@ -35,6 +36,8 @@ pub(super) struct Reclaim {
 struct Flags {
     is_cancelled: AtomicBool,
     has_failed: AtomicBool,
+    /// The state machine has yet to release its space, because there was no room for that.
+    owes_release: AtomicBool,
 }
 
 impl Reclaim {
@@ -82,11 +85,19 @@ impl Reclaim {
     fn release(&mut self, snapshots: &Snapshots, has_shrunk: bool) {
         let (node, machine, flags) = (snapshots.node, Arc::clone(&snapshots.machine), Arc::clone(&self.flags));
         let warn = move |why: String| tracing::warn!(node, why, "failed to free the space of deleted data");
+        let store = Arc::clone(&snapshots.store);
+        let must_release = flags.owes_release.swap(false, Ordering::Relaxed) || has_shrunk;
         let release = move || {
-            if has_shrunk {
-                machine.release_space().unwrap_or_else(|error| warn(error.to_string()));
+            if must_release && let Err(error) = store.release_space_of(&*machine) {
+                flags.owes_release.store(is_disk_full(&error), Ordering::Relaxed);
+                flags.has_failed.store(is_disk_full(&error), Ordering::Relaxed);
+                warn(error.to_string());
             }
+            // Only the store knows what its copy needs, and it checks that before it starts.
             if let Err(error) = machine.reclaim_space(&|| flags.is_cancelled.load(Ordering::Relaxed)) {
+                if is_disk_full(&error) {
+                    store.make_room_for_store();
+                }
                 flags.has_failed.store(true, Ordering::Relaxed);
                 warn(error.to_string());
             }

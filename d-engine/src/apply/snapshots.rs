@@ -14,19 +14,24 @@ use d_engine_kv::INSTALL_IN_PLACE_BYTES;
 use d_engine_raft::{Input, Rejection};
 use tokio::runtime::Handle;
 
-use crate::SnapshotSection;
 use crate::apply::last_applied::{generate_snapshot, install_snapshot, stands_for};
 use crate::apply::{ApplyJob, ApplyQueue};
+use crate::damage::is_disk_full;
 use crate::event_loop::{EventLoop, Freshness, Refusal, ReplySender};
+use crate::host::budget::Size;
 use crate::host::memory;
 use crate::metrics::Work;
+use crate::snapshots::store::room::Job;
 use crate::snapshots::store::{Configuration, SnapshotStore};
 use crate::util::clock::milliseconds;
 use crate::util::threads::{catch, spawn};
 use crate::view::log_sizes::LogSizes;
+use crate::{Compression, SnapshotSection};
 
 /// The delay before the next automatic snapshot after a failed build.
 const RETRY: Duration = Duration::from_secs(10);
+/// The same delay if there was no room. Asking the budget again writes nothing.
+const ROOM_RETRY: Duration = Duration::from_secs(1);
 
 /// How long a periodic snapshot waits after a start, so that readers of the committed log can take their holds first.
 const START_DELAY: Duration = Duration::from_secs(1);
@@ -96,6 +101,8 @@ pub(crate) struct Progress {
     /// The requests since then. Those that it does not satisfy share the next build.
     waiting: Vec<Request>,
     not_before: Option<Instant>,
+    /// The last build did not fit.
+    lacks_room: bool,
     is_supported: bool,
     /// A snapshot is due regardless of the thresholds.
     is_wanted: bool,
@@ -143,6 +150,7 @@ impl Progress {
             served: Vec::new(),
             waiting: Vec::new(),
             not_before: None,
+            lacks_room: false,
             is_supported: true,
             is_wanted: false,
             measured_at: Instant::now(),
@@ -396,9 +404,10 @@ impl Snapshots {
             )));
         }
         let (store, machine) = (Arc::clone(&self.store), Arc::clone(&self.machine));
+        let job = self.job();
         self.on_thread(Some(at), move || {
             let is_hashed = view.hashes_whole_file();
-            let sum = store.build(machine.is_key_value(), |dir| view.write(dir))?;
+            let sum = store.with_room(job, || store.build(machine.is_key_value(), |dir| view.write(dir)))?;
             store.keep_built(at, configuration_of(&label)?, sum, is_hashed.then_some(sum))?;
             flush_data_on_disk(&*machine);
             Ok(())
@@ -433,12 +442,22 @@ impl Snapshots {
 
     /// Writes the current state on this thread. No entries are applied meanwhile.
     fn write_now(&self, label: Label) -> Result<(), Error> {
-        let sum = self.store.build(self.machine.is_key_value(), |dir| {
-            self.runtime.block_on(generate_snapshot(&*self.machine, dir, label.at))
+        let sum = self.store.with_room(self.job(), || {
+            self.store.build(self.machine.is_key_value(), |dir| {
+                self.runtime.block_on(generate_snapshot(&*self.machine, dir, label.at))
+            })
         })?;
         self.store.keep_built(label.at, configuration_of(&label)?, sum, None)?;
         flush_data_on_disk(&*self.machine);
         Ok(())
+    }
+
+    /// Describes a snapshot of the current state. For a custom state machine, the last one is the only hint at its size.
+    fn job(&self) -> Job {
+        Job::Build(match self.machine.key_value_counts() {
+            Some(counts) => Size::of_state(&counts, self.policy.compression != Compression::None),
+            None => Size { data: self.progress.last_size, ..Size::default() },
+        })
     }
 
     /// Like [`built`](Self::built) for a replica that has failed, whose state must not become a snapshot.
@@ -454,6 +473,8 @@ impl Snapshots {
         // If the flush has failed, the checkpoint's own flush reports that.
         let Some(at) = at else { return self.build(events) };
         let served = std::mem::take(&mut self.progress.served);
+        let lacks_room = result.as_ref().is_err_and(is_disk_full);
+        let was_waiting = std::mem::replace(&mut self.progress.lacks_room, lacks_room) && lacks_room;
         self.store.note_failure(result.as_ref().err().map(Error::to_string));
         match result {
             Ok(()) => {
@@ -465,9 +486,13 @@ impl Snapshots {
             Err(error) => {
                 self.store.abandon_build();
                 self.progress.is_supported = !matches!(error, Error::Unsupported { .. });
-                self.progress.not_before = Instant::now().checked_add(RETRY);
+                self.progress.not_before = Instant::now().checked_add(if lacks_room { ROOM_RETRY } else { RETRY });
+                // A node that is short of space needs the purge, even if the caller has gone.
+                self.progress.is_wanted |= lacks_room && !self.policy.checkpoints;
                 // The node keeps running, and its log grows until a snapshot succeeds.
-                tracing::warn!(node = self.node, %error, "failed to take a snapshot");
+                if !was_waiting {
+                    tracing::warn!(node = self.node, %error, "failed to take a snapshot");
+                }
                 let why = format!("failed to take a snapshot: {error}");
                 served.into_iter().for_each(|reply| reply.send(Err(unavailable(why.clone()))));
             }
@@ -500,9 +525,11 @@ impl Snapshots {
             }
         }
         self.machine.set_cluster(record.metadata.cluster);
-        let loading = is_in_place.then(|| self.store.begin_loading());
-        self.runtime.block_on(install_snapshot(&*self.machine, &record.metadata, path))?;
-        drop(loading);
+        let job = self.store.installation(record.metadata.size, self.machine.key_value_counts());
+        self.store.with_room(job, || {
+            let _loading = is_in_place.then(|| self.store.begin_loading());
+            self.runtime.block_on(install_snapshot(&*self.machine, &record.metadata, path))
+        })?;
         self.store.installed(at);
         let installing_ms = milliseconds(begun.elapsed());
         tracing::info!(node = self.node, index = at.index, installing_ms, "the received snapshot is installed");

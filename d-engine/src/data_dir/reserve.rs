@@ -9,9 +9,9 @@ use std::path::PathBuf;
 
 use d_engine_core::directory::OpenDirectory;
 use d_engine_core::platform;
+use d_engine_core::space::{Margins, Volume};
 
 use crate::file_names::RESERVE;
-use crate::host::room::{Margins, Volume};
 
 /// The bytes that the reserve of `dir` holds.
 pub(crate) fn held(dir: &OpenDirectory) -> u64 {

@@ -1,5 +1,6 @@
 //! The machine that a node runs on, and the resources that this process uses.
 
+pub(crate) mod budget;
 pub(crate) mod data_fit;
 #[cfg(feature = "server")]
 mod inspect;

@@ -1,55 +1,6 @@
 //! Decides when a disk is too full for more data.
-//!
-//! The last part of a disk is kept for what gets a node out of a shortage: votes, deletes, membership changes and snapshots. It has two
-//! parts. The *reserve* is allocated to a file, so that other programs cannot take it. The *headroom* stays free, and absorbs the writes
-//! that are in flight when the shortage is noticed.
 
-use std::path::Path;
-
-const HEADROOM_BYTES_MAX: u64 = 256 << 20;
-const RESERVE_BYTES_MAX: u64 = 32 << 20;
-
-/// A file system's size and free space, in bytes.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Volume {
-    pub(crate) total: u64,
-    pub(crate) free: u64,
-}
-
-impl Volume {
-    /// Returns `None` if the file system of `path` does not report its size. This may block.
-    pub(crate) fn of(path: &Path) -> Option<Self> {
-        let [total, free] = crate::util::os::disk_space(path).filter(|[total, _]| *total > 0)?;
-        Some(Self { total, free })
-    }
-}
-
-/// The space that a node keeps on a volume.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Margins {
-    pub(crate) headroom: u64,
-    pub(crate) reserve: u64,
-}
-
-impl Margins {
-    /// A store that keeps its data on disk needs more: redb and RocksDB refuse to write into their last 32 and 40 MiB.
-    pub(crate) fn on(volume: Volume, is_data_on_disk: bool) -> Self {
-        let factor = if is_data_on_disk { 2 } else { 1 };
-        let share = volume.total / 8 * factor;
-        Self { headroom: share.min(HEADROOM_BYTES_MAX), reserve: share.min(RESERVE_BYTES_MAX * factor) }
-    }
-
-    /// Judges `available` bytes, which include the reserve. A shortage ends only with some slack, so that it does not come and go.
-    pub(crate) fn room(self, available: u64, was_short: bool) -> Room {
-        let spare = available.saturating_sub(self.headroom + self.reserve);
-        let level = match () {
-            () if spare == 0 || was_short && spare < self.headroom / 8 => Level::Short,
-            () if spare < self.headroom => Level::Tight,
-            () => Level::Ample,
-        };
-        Room { level, spare, headroom: self.headroom }
-    }
-}
+use d_engine_core::space::Margins;
 
 /// What a node has left.
 #[derive(Debug, Clone, Copy)]
@@ -58,6 +9,19 @@ pub(crate) struct Room {
     /// The bytes that can be written before the shortage begins.
     pub(crate) spare: u64,
     pub(crate) headroom: u64,
+}
+
+impl Room {
+    /// Judges `available` bytes, which include the reserve. A shortage ends only with some slack, so that it does not come and go.
+    pub(crate) fn within(margins: Margins, available: u64, was_short: bool) -> Self {
+        let spare = margins.spare(available);
+        let level = match () {
+            () if spare == 0 || was_short && spare < margins.headroom / 8 => Level::Short,
+            () if spare < margins.headroom => Level::Tight,
+            () => Level::Ample,
+        };
+        Self { level, spare, headroom: margins.headroom }
+    }
 }
 
 impl Default for Room {
@@ -77,6 +41,8 @@ pub(crate) enum Level {
 
 #[cfg(test)]
 mod tests {
+    use d_engine_core::space::Volume;
+
     use super::*;
 
     const MIB: u64 = 1 << 20;
@@ -96,7 +62,7 @@ mod tests {
 
     #[test]
     fn a_shortage_ends_only_with_some_slack() {
-        let level = |mib, was_short| margins(100_000, false).room(mib * MIB, was_short).level;
+        let level = |mib, was_short| Room::within(margins(100_000, false), mib * MIB, was_short).level;
         assert_eq!(
             [544, 543, 289, 288].map(|mib| level(mib, false)),
             [Level::Ample, Level::Tight, Level::Tight, Level::Short]

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use d_engine_api::Directory;
 use d_engine_core::platform;
+use d_engine_core::space::Volume;
 
 use crate::file_names::LOG;
 use crate::util::fs::size_on_disk;
-use crate::util::os::disk_space;
 
 /// What a data directory holds.
 const PARTS: [&str; 3] = ["log", "kv", "snapshots"];
@@ -45,7 +45,7 @@ pub(super) fn directories(data_dir: &Path, trend: &SpaceTrend) -> Vec<Directory>
 
 fn directory(path: &Path, holds: &str, trend: &SpaceTrend) -> Option<Directory> {
     let device = platform::device(&fs::metadata(path).ok().filter(fs::Metadata::is_dir)?);
-    let [total, free] = disk_space(path)?;
+    let Volume { total, free } = Volume::as_reported(path)?;
     let mut directory = Directory::default();
     directory.path = path.display().to_string();
     directory.holds = holds.to_owned();
@@ -85,8 +85,8 @@ impl SpaceTrend {
         let mut free = BTreeMap::new();
         for part in PARTS {
             let path = data_dir.join(part);
-            if let (Ok(found), Some([1..=u64::MAX, bytes])) = (fs::metadata(&path), disk_space(&path)) {
-                free.entry(platform::device(&found)).or_insert(bytes);
+            if let (Ok(found), Some(volume)) = (fs::metadata(&path), Volume::of(&path)) {
+                free.entry(platform::device(&found)).or_insert(volume.free);
             }
         }
         // The log grows until it is purged, and then begins anew: that is no trend.

@@ -28,10 +28,10 @@ pub(crate) struct StorageSizes {
 impl StorageSizes {
     /// Looks at every file; `None`: there is no such directory. Blocks.
     pub(crate) fn of(dir: &Path) -> Option<Self> {
-        let [capacity, free] = crate::util::os::disk_space(dir)?;
+        let volume = d_engine_core::space::Volume::as_reported(dir)?;
         let [log, snapshots, all] = [&*dir.join("log"), &*dir.join("snapshots"), dir].map(size_on_disk);
         let data = all.saturating_sub(log + snapshots);
-        Some(Self { log, snapshots, data, free, capacity })
+        Some(Self { log, snapshots, data, free: volume.free, capacity: volume.total })
     }
 
     pub(crate) fn report(&self, reporter: &mut Reporter) {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_api::SnapshotHead;
-use d_engine_core::{Error, HardState, Identity, LogSummary};
+use d_engine_core::{Error, HardState, Identity, LogSummary, space};
 use d_engine_raft::StartError;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
@@ -24,7 +24,6 @@ pub(super) use crate::file_names::INCOMING;
 use crate::open::Parts;
 use crate::snapshots::store::{Record, SnapshotStore};
 use crate::standing::survey::Other;
-use crate::util::fs::free_bytes;
 use crate::{NodeConfig, StartupError};
 
 /// How long a peer may take to write its snapshot, and to send each chunk.
@@ -205,9 +204,11 @@ impl Repair<'_> {
         const COST_FACTOR: u32 = 10;
         let deadline = self.deadline().max(Instant::now() + cost * COST_FACTOR);
         let advice = space_advice(&self.config.node.data_dir);
-        let why = format!("the disk has no room for a peer's snapshot of {} MiB. {advice}", bytes.div_ceil(1 << 20));
-        while self.on_disk(|dir, _| Ok(free_bytes(&volume::place_of(dir, "snapshots")))).await? < bytes {
-            self.pause(deadline, &why).await?;
+        let check = move |dir: &Path| {
+            space::check_fits("downloading a peer's snapshot", bytes, &volume::place_of(dir, "snapshots"))
+        };
+        while let Err(refusal) = self.on_disk(move |dir, _| Ok(check(dir))).await? {
+            self.pause(deadline, &format!("{refusal}. {advice}")).await?;
         }
         Ok(())
     }

@@ -19,6 +19,7 @@ mod files;
 mod place;
 mod receiving;
 mod removal;
+pub(crate) mod room;
 pub(crate) mod volatile;
 
 use std::fs::{self, File};
@@ -58,6 +59,7 @@ pub(crate) struct SnapshotStore {
     /// Beside the shelf, because a chunk is written under this lock.
     receiving: Mutex<Event>,
     place: Place,
+    budgets: room::Budgets,
     is_loading: AtomicBool,
     portable_demands: Arc<()>,
     is_state_damaged: AtomicBool,
@@ -160,7 +162,18 @@ impl SnapshotStore {
 
     fn new(dir: PathBuf, is_temporary: bool, kept_max: usize, shelf: Shelf, place: Place) -> Self {
         let (shelf, (receiving, is_loading, portable_demands, is_state_damaged)) = (shelf.into(), Default::default());
-        Self { dir, is_temporary, kept_max, shelf, receiving, place, is_loading, portable_demands, is_state_damaged }
+        Self {
+            dir,
+            is_temporary,
+            kept_max,
+            shelf,
+            receiving,
+            place,
+            budgets: room::Budgets::default(),
+            is_loading,
+            portable_demands,
+            is_state_damaged,
+        }
     }
 
     /// Fails if another directory has taken the path of this store or of the data directory. This may block.
@@ -206,7 +219,7 @@ impl SnapshotStore {
     }
 
     /// Removes all snapshots but the newest, once that has been verified. Blocks.
-    pub(crate) fn remove_spares(&self) -> Result<()> {
+    fn remove_spares(&self) -> Result<()> {
         let kept = self.kept();
         let Some((newest, spares)) = kept.split_last().filter(|(_, spares)| !spares.is_empty()) else { return Ok(()) };
         self.check(newest, &mut ())?;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 pub(crate) use d_engine_core::directory::{
     FileLock, create_file as create, create_private as create_dir, parent_of as parent, private_file as private,
 };
+use d_engine_core::space::Volume;
 use d_engine_core::{Error, Result, directory, platform};
 
 use super::os;
@@ -28,7 +29,7 @@ pub(crate) fn size_on_disk(dir: &Path) -> u64 {
 
 /// Returns the free space of the file system of `path`, or `u64::MAX` if it is unknown.
 pub(crate) fn free_bytes(path: &Path) -> u64 {
-    os::disk_space(path).filter(|[total, _]| *total > 0).map_or(u64::MAX, |[_, free]| free)
+    Volume::of(path).map_or(u64::MAX, |volume| volume.free)
 }
 
 /// Adds what was being done, and tells a shortage from everything else: whatever is written here is written anew, or begun

@@ -2,11 +2,15 @@
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use d_engine_raft::NodeId;
 
 use crate::host::room::{Level, Room};
 use crate::util::sync::lock;
+
+/// A leader repeats its offer of a snapshot well within this time.
+const REFUSAL_LIFETIME: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct Space {
@@ -20,6 +24,14 @@ struct State {
     room: Room,
     /// The other voters that are short of space, if this node leads and has no quorum without them.
     needed_voters: Vec<NodeId>,
+    refused: Option<RefusedSnapshot>,
+}
+
+/// The latest offer of a snapshot, for which there was no room.
+struct RefusedSnapshot {
+    index: u64,
+    why: String,
+    at: Instant,
 }
 
 impl Space {
@@ -33,6 +45,18 @@ impl Space {
 
     pub(crate) fn set_needed_voters(&self, voters: Vec<NodeId>) {
         self.update(|state| state.needed_voters = voters);
+    }
+
+    /// Records an offer of the snapshot up to `index`, and why it does not fit, if it does not.
+    pub(crate) fn note_offer(&self, index: u64, refusal: Option<String>) {
+        lock(&self.state).refused = refusal.map(|why| RefusedSnapshot { index, why, at: Instant::now() });
+    }
+
+    /// Why there is no room for a snapshot that this node still needs.
+    pub(crate) fn refused_snapshot(&self, applied: u64) -> Option<String> {
+        let state = lock(&self.state);
+        let refused = state.refused.as_ref().filter(|it| it.index > applied && it.at.elapsed() < REFUSAL_LIFETIME);
+        refused.map(|refused| refused.why.clone())
     }
 
     /// Whether a leader must reject writes that add data.

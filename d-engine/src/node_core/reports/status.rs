@@ -49,6 +49,7 @@ impl NodeCore {
             status.failure.clone(),
             // A node whose writes wait, for space or for file descriptors, neither votes nor acknowledges.
             status.full.as_ref().map(|why| format!("writes are blocked: {why}")).or_else(|| self.space_shortage()),
+            self.refused_snapshot(),
             self.doubt(status),
             self.standing.trouble(&self.view).map(|(_, why)| why).or_else(|| self.stall()),
         ];
@@ -87,7 +88,7 @@ impl NodeCore {
             Some((kind, _)) if kind != FailureKind::Other => kind,
             // The other members have refused this directory.
             _ if status.role == Role::Unformed && status.failure.is_some() => FailureKind::NotAdmitted,
-            _ if self.space_shortage().is_some() => FailureKind::DiskFull,
+            _ if self.space_shortage().is_some() || self.refused_snapshot().is_some() => FailureKind::DiskFull,
             _ => FailureKind::Other,
         }
     }
@@ -98,6 +99,7 @@ impl NodeCore {
             && matches!(self.view.status(), Status { failure: None, full: None, doubt: None, .. })
             && self.standing.trouble(&self.view).is_none()
             && self.view.stall().is_none()
+            && self.refused_snapshot().is_none()
             && self.events.takes_calls()
     }
 

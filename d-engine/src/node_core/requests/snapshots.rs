@@ -11,15 +11,16 @@ use d_engine_core::{KvCommand, LogId, SnapshotMetadata};
 use d_engine_raft::{Input, NodeId};
 use tokio::time::Instant;
 
+use crate::damage::is_disk_full;
 use crate::event_loop::Kind;
-use crate::host::room::Level;
 use crate::node_core::NodeCore;
+use crate::snapshots::store::room::Job;
 use crate::snapshots::store::{Record, SnapshotStore};
 use crate::transport::Attempt;
 use crate::transport::snapshots::{on_store, source};
 use crate::util::clock::milliseconds;
 
-/// How long a node that is low on space waits before it refuses a snapshot. The leader offers it again at its next heartbeat.
+/// How long a node waits before it refuses a snapshot that does not fit. An older leader offers it again at its next heartbeat.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 impl NodeCore {
@@ -70,13 +71,36 @@ impl NodeCore {
         }
         self.view.note_incoming_snapshot(at.index);
         let (offered, record) = (metadata.clone(), Record { metadata, digest });
-        let begun = on_store(&self.snapshots, |store| store.begin_receiving(record)).await;
-        if begun.is_err() && self.view.space.room().level != Level::Ample {
+        let job = self.make_room_for(&offered).await?;
+        let (turn, offset) = on_store(&self.snapshots, |store| store.begin_receiving(record)).await?;
+        let (node, since) = (Arc::clone(self), Instant::now());
+        Ok(SnapshotAnswer::Accepted(Box::new(Receiver { node, from, offered, term, turn, offset, since, job })))
+    }
+
+    /// Refuses a snapshot unless there is room to receive it and to install it.
+    async fn make_room_for(&self, offered: &SnapshotMetadata) -> Result<Job, String> {
+        let file_bytes = offered.size;
+        let counts = self.call_machine(|machine| machine.key_value_counts()).ok().flatten();
+        let admit = move |store: &SnapshotStore| {
+            let job = store.installation(file_bytes, counts);
+            // The files of an installation in progress are no shortage, and the store refuses a second one.
+            if store.marked().is_some() { Ok(job) } else { store.make_room(job).map(|()| job) }
+        };
+        let admitted = on_store(&self.snapshots, admit).await;
+        let was_waiting = self.refused_snapshot().is_some();
+        self.view.space.note_offer(offered.last_included.index, admitted.clone().err());
+        if let Err(why) = &admitted {
+            if !was_waiting {
+                tracing::error!(node = self.id(), why, "this node cannot catch up until there is room for a snapshot");
+            }
             tokio::time::sleep(REFUSAL_DELAY).await;
         }
-        let (turn, offset) = begun?;
-        let (node, since) = (Arc::clone(self), Instant::now());
-        Ok(SnapshotAnswer::Accepted(Box::new(Receiver { node, from, offered, term, turn, offset, since })))
+        admitted
+    }
+
+    /// Why this node has no room for the snapshot that it needs, if it has none.
+    pub(crate) fn refused_snapshot(&self) -> Option<String> {
+        self.view.space.refused_snapshot(self.applied())
     }
 }
 
@@ -90,6 +114,7 @@ struct Receiver {
     offset: u64,
     /// When it was accepted.
     since: Instant,
+    job: Job,
 }
 
 #[async_trait]
@@ -99,12 +124,19 @@ impl SnapshotSink for Receiver {
     }
 
     async fn write(&mut self, offset: u64, chunk: Bytes) -> Result<(), String> {
-        let turn = self.turn;
-        on_store(&self.node.snapshots, move |store| store.receive(turn, offset, &chunk)).await
+        let Self { turn, job, since, .. } = *self;
+        let receive = move |store: &SnapshotStore| {
+            let received = store.receive(turn, offset, &chunk);
+            if received.as_ref().is_err_and(is_disk_full) {
+                store.note_full_transfer(job, since.into_std());
+            }
+            received
+        };
+        on_store(&self.node.snapshots, receive).await
     }
 
     async fn finish(self: Box<Self>) -> Result<Option<LogId>, String> {
-        let Self { node, from, offered, term, turn, offset, since } = *self;
+        let Self { node, from, offered, term, turn, offset, since, .. } = *self;
         let arriving_ms = milliseconds(since.elapsed());
         // Marking and reporting are one step, which no dropped future interrupts: the sender may go while the file is verified, and
         // a mark that was not reported would stand in the way of every later snapshot.

@@ -13,9 +13,10 @@ use std::time::Duration;
 use d_engine_api::FailureKind;
 use d_engine_core::directory::OpenDirectory;
 use d_engine_core::platform;
+use d_engine_core::space::{Margins, Volume};
 
 use crate::data_dir::reserve;
-use crate::host::room::{Level, Margins, Room, Volume};
+use crate::host::room::{Level, Room};
 use crate::node_core::NodeCore;
 use crate::node_core::tasks::{Rounds, running};
 use crate::util::threads::spawn_blocking;
@@ -23,7 +24,7 @@ use crate::util::threads::spawn_blocking;
 /// The interval between two measurements while there is ample space. The headroom lasts for several at any write rate.
 const INTERVAL: Duration = Duration::from_millis(250);
 const SHORT_INTERVAL: Duration = Duration::from_millis(50);
-/// The subdirectories that may be volumes of their own.
+/// The subdirectories that may be volumes of their own. A full volume of snapshots holds back only the jobs that write to it.
 const STORES: [&str; 3] = ["log", "kv", "state"];
 
 /// Returns the task. The first measurement is taken now, so that it precedes the first write.
@@ -66,11 +67,12 @@ impl Gauge {
         let Some(volume) = Volume::of(&root) else { return };
         let (margins, held) = (Margins::on(volume, self.is_data_on_disk), reserve::held(&self.dir));
         let was_short = self.room.level == Level::Short;
-        let own = margins.room(volume.free.saturating_add(held), was_short);
+        let own = Room::within(margins, volume.free.saturating_add(held), was_short);
         let stores = STORES.map(|name| root.join(name));
         let mounted = stores.iter().filter(|path| device(path).is_some_and(|it| Some(it) != device(&root)));
         let others = mounted.filter_map(|path| Volume::of(path));
-        let others = others.map(|volume| Margins::on(volume, self.is_data_on_disk).room(volume.free, was_short));
+        let others =
+            others.map(|volume| Room::within(Margins::on(volume, self.is_data_on_disk), volume.free, was_short));
         self.room = others.chain([own]).min_by_key(|room| (room.level, room.spare)).unwrap_or(own);
         if is_blocked || self.room.level != Level::Short && held < margins.reserve && !self.reserve(margins.reserve) {
             (self.room.level, self.room.spare) = (Level::Short, 0);

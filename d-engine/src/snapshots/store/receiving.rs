@@ -9,7 +9,7 @@ use d_engine_core::{Error, Result};
 
 use super::files::{self, DATA, Record};
 use super::place::Place;
-use crate::util::fs::{create, create_dir, free_bytes, io_error, parent};
+use crate::util::fs::{create, create_dir, io_error};
 
 /// What has arrived of one snapshot. It stays when its sender goes, so that the next one may go on; a restart forgets it.
 pub(super) struct Receiving {
@@ -27,11 +27,6 @@ impl Receiving {
     pub(super) fn begin(place: &Place, dir: PathBuf, record: Record, turn: u64) -> Result<Self> {
         let file = place.with(&dir, |dir| {
             files::remove(dir)?;
-            if free_bytes(parent(dir)) < record.metadata.size {
-                return Err(Error::NoSpace {
-                    doing: format!("receiving a snapshot of {} bytes", record.metadata.size),
-                });
-            }
             create_dir(dir).map_err(io_error("making", dir))?;
             let path = dir.join(DATA);
             create(&path).map(Steady::new).map_err(io_error("creating", &path))

@@ -38,12 +38,6 @@ pub(crate) fn open_for_lock(path: &Path) -> io::Result<File> {
     File::open(path)
 }
 
-/// Returns the total and the free bytes of the file system of `path`. Some file systems report a total of 0.
-pub(crate) fn disk_space(path: &Path) -> Option<[u64; 2]> {
-    let space = rustix::fs::statvfs(path).ok()?;
-    Some([space.f_blocks, space.f_bavail].map(|blocks| blocks.saturating_mul(space.f_frsize)))
-}
-
 pub(crate) fn monotonic_time() -> Duration {
     #[cfg(target_os = "linux")]
     let time = clock_gettime(ClockId::Boottime);

@@ -34,10 +34,6 @@ pub(crate) fn open_for_lock(path: &Path) -> io::Result<File> {
     Dir(std::env::temp_dir()).create_file(&format!("d-engine-{id:08x}.lock"))
 }
 
-pub(crate) fn disk_space(_: &Path) -> Option<[u64; 2]> {
-    None
-}
-
 pub(crate) fn monotonic_time() -> Duration {
     /// Like the time since boot on Unix, the result is never close to zero.
     const OFFSET: Duration = Duration::from_secs(24 * 60 * 60);

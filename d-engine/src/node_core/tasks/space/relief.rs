@@ -11,7 +11,6 @@ use crate::data_dir::reserve;
 use crate::host::room::{Level, Room};
 use crate::node_core::NodeCore;
 use crate::node_core::tasks::Rounds;
-use crate::transport::snapshots::on_store;
 use crate::util::fs::size_on_disk;
 use crate::util::threads::spawn_blocking;
 use crate::view::log_sizes::LogSizes;
@@ -21,8 +20,6 @@ const INTERVAL: Duration = Duration::from_millis(250);
 const REST_FACTOR: u32 = 4;
 /// A log that occupies less than this does not justify a snapshot at the start of a shortage.
 const SHORT_LOG_BYTES_MIN: u64 = 4 << 20;
-/// With `snapshot.kept` above its default, the operator wants the old snapshots.
-const KEPT_MAX: usize = 2;
 
 pub(crate) async fn run(rounds: Rounds, dir: OpenDirectory, sizes: Arc<LogSizes>) {
     let mut previous = Attempt::default();
@@ -54,12 +51,16 @@ pub(crate) async fn run(rounds: Rounds, dir: OpenDirectory, sizes: Arc<LogSizes>
             && now.applied > covered
             && allocated_log_bytes(&dir).await >= SHORT_LOG_BYTES_MIN.max(snapshot_bytes / 8);
         let is_due = has_shrunk || is_long || is_log_worth_purging(sizes.bytes_after(since), snapshot_bytes, room);
-        if room.level == Level::Short
-            && node.config.snapshot.kept <= KEPT_MAX
-            && node.snapshots.kept().len() > 1
-            && let Err(error) = on_store(&node.snapshots, |store| store.remove_spares()).await
-        {
-            tracing::warn!(node = node.id(), %error, "cannot verify the newest snapshot, so the older one is kept");
+        if room.level == Level::Short {
+            let snapshots = Arc::clone(&node.snapshots);
+            let needed_reserve = (is_due || node.refused_snapshot().is_some()).then(|| dir.clone());
+            let give_up = move || {
+                snapshots.give_up_spare();
+                needed_reserve.iter().for_each(reserve::release);
+            };
+            // An error means that the runtime is shutting down.
+            let _ = spawn_blocking(give_up).await;
+            has_tried_in_shortage |= is_due;
         }
         if !is_due {
             previous.keys = previous.keys.max(now.keys);
@@ -68,12 +69,6 @@ pub(crate) async fn run(rounds: Rounds, dir: OpenDirectory, sizes: Arc<LogSizes>
         }
         previous = now;
         let begun = Instant::now();
-        if room.level == Level::Short {
-            has_tried_in_shortage = true;
-            let dir = dir.clone();
-            // An error means that the runtime is shutting down.
-            let _ = spawn_blocking(move || reserve::release(&dir)).await;
-        }
         if has_shrunk {
             release_deleted_data(&node).await;
         }
@@ -114,7 +109,8 @@ fn is_log_worth_purging(log_bytes: u64, snapshot_bytes: u64, room: Room) -> bool
 
 /// Lets the state machine rewrite its own files without the deleted data.
 async fn release_deleted_data(node: &NodeCore) {
-    let (release, released) = job(|machine| machine.release_space());
+    let snapshots = Arc::clone(&node.snapshots);
+    let (release, released) = job(move |machine| snapshots.release_space_of(machine));
     if node.reads.submit([release]).is_ok()
         && let Ok(Ok(Err(error))) = released.await
     {

@@ -1,0 +1,186 @@
+//! Decides whether a job that writes a copy of the state may start.
+//!
+//! Only a store knows how large its files become, so a job is admitted on a low estimate. If it runs out of space, the budget remembers how
+//! much was too little. Either figure can be too high, so a waiting job gets another attempt at growing intervals.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use d_engine_core::space::{Volume, refusal};
+use d_engine_core::{Error, KeyValueCounts, Result};
+
+/// How long a figure that may be too high holds a job back. It doubles with each failed attempt.
+const PATIENCE: Duration = Duration::from_secs(60);
+const DOUBLINGS_MAX: u32 = 5;
+/// After a failure, a job rests for this multiple of the attempt's duration, unless the volume shows that there is more room.
+const REST_FACTOR: u32 = 20;
+/// An attempt that fails within this time has written little.
+const BRIEF: Duration = Duration::from_millis(100);
+/// No job needs more than this multiple of its data: one copy for a received file, and four for sled.
+const COPIES_MAX: u64 = 5;
+/// Nor does a store keep more than this free for itself.
+const STORE_RESERVE_BYTES_MAX: u64 = 64 << 20;
+
+/// The budget of one kind of job.
+#[derive(Default)]
+pub(crate) struct Budget {
+    waiting_since: Option<Instant>,
+    failure: Option<Failure>,
+}
+
+/// The latest attempt, which ran out of space.
+struct Failure {
+    /// The number of failures in a row before this one.
+    earlier: u32,
+    data_bytes: u64,
+    dir: PathBuf,
+    /// `None` if the free space does not explain the failure, as with a disk quota or a database on another host.
+    needed: Option<u64>,
+    rests_until: Instant,
+}
+
+/// What a job writes to one volume.
+pub(crate) struct Demand {
+    pub(crate) dir: PathBuf,
+    /// Its free space includes what the job has already written. `None` if its size is unknown.
+    pub(crate) volume: Option<Volume>,
+    pub(crate) size: Size,
+}
+
+/// The size of a job, in bytes. Unknown figures are 0.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Size {
+    /// The data that the job copies.
+    pub(crate) data: u64,
+    /// A low estimate of what it writes.
+    pub(crate) expected: u64,
+    /// With less room than this, an attempt is pointless.
+    pub(crate) least: u64,
+}
+
+impl Budget {
+    /// Returns `NoSpace` if the job must wait.
+    pub(crate) fn admit(&mut self, doing: &str, demands: &[Demand], now: Instant) -> Result<()> {
+        let Err(refused) = demands.iter().try_for_each(|demand| self.check(doing, demand, now)) else {
+            self.waiting_since = None;
+            return Ok(());
+        };
+        let doublings = self.failure.as_ref().map_or(0, |failure| failure.earlier.min(DOUBLINGS_MAX));
+        let has_waited = now >= *self.waiting_since.get_or_insert(now) + PATIENCE * (1 << doublings);
+        let has_rested = self.failure.as_ref().is_none_or(|failure| now >= failure.rests_until);
+        let may_fit = |demand: &Demand| demand.volume.is_none_or(|it| it.free >= it.needed_for(demand.size.least));
+        if has_waited && has_rested && demands.iter().all(may_fit) { Ok(()) } else { Err(refused) }
+    }
+
+    /// Whether more free space would help. That includes a job that fits only if its data compresses.
+    pub(crate) fn is_short(&self, demand: &Demand) -> bool {
+        demand.volume.is_some_and(|it| it.free < self.needed(demand, it).max(it.needed_for(demand.size.data)))
+    }
+
+    fn check(&self, doing: &str, demand: &Demand, now: Instant) -> Result<()> {
+        if let Some(volume) = demand.volume.filter(|volume| volume.free < self.needed(demand, *volume)) {
+            return Err(refusal(doing, self.needed(demand, volume), &demand.dir));
+        }
+        if self.failure_of(demand).is_some_and(|it| it.needed.is_none() && now < it.rests_until) {
+            return Err(Error::NoSpace { doing: format!("{doing}, whose last attempt ran out of space or quota") });
+        }
+        Ok(())
+    }
+
+    fn needed(&self, demand: &Demand, volume: Volume) -> u64 {
+        volume.needed_for(demand.size.expected).max(self.failure_of(demand).and_then(|it| it.needed).unwrap_or(0))
+    }
+
+    /// A failure says nothing about another volume, or about a job that has shrunk since.
+    fn failure_of(&self, demand: &Demand) -> Option<&Failure> {
+        self.failure.as_ref().filter(|it| it.dir == demand.dir && demand.size.data >= it.data_bytes / 8 * 7)
+    }
+
+    /// Records an attempt that ran out of space. `demand` is measured after its partial files were removed.
+    pub(crate) fn note_failure(&mut self, Demand { dir, volume, size }: Demand, begun: Instant, now: Instant) {
+        let most = size.data.saturating_mul(COPIES_MAX).saturating_add(STORE_RESERVE_BYTES_MAX);
+        let free = volume.map(|volume| volume.free).filter(|free| size.data > 0 && *free < most);
+        let rest = (now - begun).saturating_sub(BRIEF) * REST_FACTOR;
+        self.waiting_since = Some(now);
+        self.failure = Some(Failure {
+            earlier: self.failure.as_ref().map_or(0, |failure| failure.earlier.saturating_add(1)),
+            data_bytes: size.data,
+            dir,
+            needed: free.map(|free| free + free / 8 + 1),
+            rests_until: now + rest.min(PATIENCE * (1 << DOUBLINGS_MAX)),
+        });
+    }
+
+    pub(crate) fn note_success(&mut self) {
+        *self = Self::default();
+    }
+}
+
+impl Size {
+    /// The size of a file that holds a state with these counts.
+    pub(crate) fn of_state(counts: &KeyValueCounts, is_compressed: bool) -> Self {
+        let data = counts.data_bytes.unwrap_or(0);
+        if is_compressed {
+            return Self { data, ..Self::default() };
+        }
+        // The counts include an overhead per key, which the file does not have. In memory, it grows with the values.
+        let overhead = counts.memory_bytes.map_or(64, |bytes| (bytes / counts.keys.max(1) / 4).clamp(90, 400));
+        let expected = data.saturating_sub(counts.keys.saturating_mul(overhead));
+        Self { data, expected, least: expected.saturating_sub(counts.history_bytes) / 4 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn demand(data_mib: u64, free_mib: u64) -> Demand {
+        let data = data_mib << 20;
+        let volume = Some(Volume { total: 1 << 40, free: free_mib << 20 });
+        Demand { dir: "kv".into(), volume, size: Size { data, expected: data, least: data / 4 } }
+    }
+
+    #[test]
+    fn a_refusal_names_the_bytes_and_the_volume() {
+        let admit = |free| Budget::default().admit("copying", &[demand(100, free)], Instant::now());
+        let why = admit(107).unwrap_err().to_string();
+        assert!(why.contains("while copying, which needs 108 MiB free on the volume of kv"), "{why}");
+        admit(108).unwrap();
+    }
+
+    #[test]
+    fn a_job_that_has_failed_waits_for_more_room_or_less_data() {
+        let now = Instant::now();
+        let mut budget = Budget::default();
+        budget.note_failure(demand(100, 160), now, now);
+        let admit = |(data, free)| budget.admit("copying", &[demand(data, free)], now + 30 * SECOND).is_ok();
+        assert_eq!([(100, 160), (100, 170), (100, 181), (80, 160)].map(admit), [false, false, true, true]);
+    }
+
+    #[test]
+    fn an_estimate_delays_a_job_but_never_rules_it_out() {
+        let start = Instant::now();
+        let attempts = |free| {
+            let mut budget = Budget::default();
+            let is_attempted = |minute: &u32| {
+                let now = start + 60 * *minute * SECOND;
+                let admitted = budget.admit("copying", &[demand(100, free)], now);
+                admitted.map(|()| budget.note_failure(demand(100, free), now, now)).is_ok()
+            };
+            (0..100).filter(is_attempted).collect::<Vec<_>>()
+        };
+        assert_eq!(attempts(90), [1, 2, 4, 8, 16, 32, 64, 96]);
+        assert!(attempts(20).is_empty());
+    }
+
+    #[test]
+    fn a_failure_that_the_volume_does_not_explain_is_retried_after_a_rest() {
+        let start = Instant::now();
+        let mut budget = Budget::default();
+        budget.note_failure(demand(100, 10_000), start, start + SECOND);
+        let admit = |seconds: u32| budget.admit("copying", &[demand(100, 10_000)], start + seconds * SECOND).is_ok();
+        assert_eq!([10, 20].map(admit), [false, true]);
+    }
+}
