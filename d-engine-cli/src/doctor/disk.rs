@@ -5,6 +5,7 @@ use std::io::{Seek as _, SeekFrom, Write as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use d_engine::storage::space::{Margins, Volume};
 use d_engine_net::Directory;
 
 use super::finding::{Finding, named};
@@ -119,23 +120,30 @@ struct Disk<'a> {
     /// One of their directories.
     directory: &'a Directory,
     nodes: Vec<u64>,
-    /// Bytes that their logs and snapshots may still take before something is freed.
-    needed: u64,
+    /// The bytes that their logs, snapshots and stores may still write before something is freed.
+    growth: u64,
+    /// The bytes that the nodes keep free.
+    margin: u64,
 }
 
 impl<'a> Disk<'a> {
     fn of(directory: &'a Directory) -> Self {
-        Self { directory, nodes: Vec::new(), needed: 0 }
+        Self { directory, nodes: Vec::new(), growth: 0, margin: 0 }
     }
 
     fn add(&mut self, subject: &Subject<'_>, directory: &Directory) {
         if let Some(node) = subject.node.filter(|node| !self.nodes.contains(node)) {
             self.nodes.push(node);
         }
-        self.needed += match directory.holds.as_str() {
+        let volume = Volume { total: directory.total, free: directory.free };
+        self.margin = self.margin.max(match directory.holds.as_str() {
+            "snapshots" => volume.floor(),
+            _ => Margins::on(volume, subject.data_on_disk).headroom,
+        });
+        self.growth += match directory.holds.as_str() {
             // It is purged after the next snapshot.
             "log" | "" => subject.settings.snapshot_bytes,
-            // A new snapshot, and a new checkpoint, are written before the old one is removed.
+            // A new snapshot and a new store are written before the old ones are removed.
             "snapshots" | "kv" => directory.used,
             _ => 0,
         };
@@ -151,8 +159,9 @@ impl<'a> Disk<'a> {
 
     fn little_space(&self) -> Option<Finding> {
         let Directory { path, free, total, full_in_s, .. } = self.directory;
+        let needed = self.growth + self.margin;
         let is_soon = |within: u64| full_in_s.is_some_and(|left| left < within);
-        if *free >= self.needed && !is_soon(DAY_S) {
+        if *free >= needed && !is_soon(DAY_S) {
             return None;
         }
         let lasts = full_in_s.map(|left| format!(", enough for {} at the recent growth rate", duration(left)));
@@ -163,13 +172,13 @@ impl<'a> Disk<'a> {
             bytes(*total),
             lasts.unwrap_or_default()
         );
-        let is_problem = *free < self.needed / 4 || is_soon(HOUR_S);
+        let is_problem = *free < needed / 4 || is_soon(HOUR_S);
         Some(
             Finding::problem_if(is_problem, SPACE, found)
                 .of(self.nodes.iter().copied())
                 .expected(format!(
-                    "at least {}, to hold the next snapshot and the log entries written until then",
-                    bytes(self.needed)
+                    "at least {}, to hold the next snapshot, the log entries written until then, a second store and the margin",
+                    bytes(needed)
                 ))
                 .advice(
                     "free up space or use a larger disk; writes fail when the disk is full. To list the largest \
@@ -269,7 +278,7 @@ mod tests {
         let together = space(&[host("a", |_| {}), host("a", |_| {})]);
         assert_eq!((together[0].verdict, &together[0].nodes[..]), (Verdict::Warning, &[1, 2][..]));
         assert_eq!(together[0].found, "nodes 1 and 2 share 500.00 MiB of free space (of 1000.00 MiB) at /data/log");
-        assert!(together[0].expected.as_ref().unwrap().starts_with("at least 572.00 MiB"), "{together:?}");
+        assert!(together[0].expected.as_ref().unwrap().starts_with("at least 697.00 MiB"), "{together:?}");
         assert_eq!(space(&[host("a", |directory| directory.free = 60 * MIB)])[0].verdict, Verdict::Problem);
     }
 
