@@ -1,5 +1,8 @@
 //! A seeded walk through loads and restarts, after each of which disk and memory must settle within the bounds of `docs/limits.md`.
 
+#[cfg(target_os = "linux")]
+mod room;
+
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher as _};
 use std::path::Path;

@@ -571,7 +571,7 @@ pub(super) const STEPS: &[Step] = &[
     on_rocksdb(
         Soak,
         "footprint",
-        "disk and memory use follow the data on every backend",
+        "disk and memory use follow the data, and large jobs wait for room, on every backend",
         Tests(concat!(rocksdb!(), "--test=it -- --ignored footprint::")),
     ),
     on_rocksdb(
