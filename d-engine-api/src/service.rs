@@ -192,6 +192,11 @@ pub trait NodeService: Send + Sync + 'static {
         d_engine_core::command::MAX_TXN_OPS
     }
 
+    /// Returns the maximum size of the response to a write, in bytes. Every replica builds that response in memory.
+    fn max_write_response_len(&self) -> usize {
+        usize::MAX
+    }
+
     /// What clients may take of the server. It asks once, when it begins.
     fn limits(&self) -> ServerLimits {
         ServerLimits::default()

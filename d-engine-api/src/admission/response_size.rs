@@ -20,6 +20,8 @@ const RECORD_LEN_MIN: usize = 40;
 
 /// Rejects a write whose response would exceed `limit` bytes. The estimate reads only what the caller has permission to read.
 pub(super) async fn check_response_len(service: &dyn NodeService, command: &KvCommand, limit: usize) -> Result<()> {
+    // Only the etcd API sets no limit. It uses whole ranges, which the state machine bounds itself.
+    let limit = if limit == usize::MAX { limit } else { limit.min(service.max_write_response_len()) };
     if !may_exceed(command, limit, service.max_value_len()) {
         return Ok(());
     }
@@ -162,6 +164,10 @@ impl<'a> Estimate<'a> {
                 len
             }
             KvOp::Range(range) if !range.count_only => {
+                // A whole range may exceed memory, and the state machine returns no more than this of it.
+                if check_range_len(self.service, range, MAX_PREV_BYTES).await.is_err() {
+                    return Ok(MAX_PREV_BYTES + RECORD_LEN);
+                }
                 let (records, _) = self.page(range).await?;
                 let found = records.iter().map(|record| self.len_after_writes(record)).sum::<usize>();
                 let is_new = |key: &Bytes| range.span.contains(key) && !records.iter().any(|record| record.key == key);

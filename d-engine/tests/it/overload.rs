@@ -1,8 +1,8 @@
 //! The number of calls that wait for a leader is bounded, and finished calls free their slots.
 
-use d_engine::{ClientError, LocalRouter, Node, NodeConfig};
+use d_engine::{ClientError, LocalRouter, Node, NodeConfig, Range, Reason, Txn};
 
-use crate::support::{builder, founder_in_process, in_memory};
+use crate::support::{OverTcp, builder, client_of, founder_in_process, in_memory, ready};
 
 /// One of three founders, alone: it never knows a leader.
 async fn alone(set: impl FnOnce(&mut NodeConfig)) -> Node {
@@ -75,4 +75,22 @@ async fn calls_that_wait_for_a_leader_are_bounded_in_bytes() {
     let first = call.await.unwrap().unwrap_err();
     assert!([&other, &first].contains(&&ClientError::Busy), "{first}, {other}");
     assert!([&other, &first].iter().any(|error| matches!(error, ClientError::Unavailable { .. })), "{first}, {other}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_small_node_keeps_a_transaction_with_a_huge_response_out_of_the_log() {
+    let tcp = OverTcp::new(1);
+    let mut config = tcp.founder(1);
+    config.limits.max_inflight_bytes = 8 << 20;
+    let node = ready(in_memory(builder(config))).await;
+    node.put("large", vec![7; 1 << 20]).await.unwrap();
+    let client = client_of(&node);
+    let reading =
+        |times| (0..times).fold(Txn::new().then_put("applied", "yes"), |txn, _| txn.then(Range::key("large")));
+
+    let error = client.txn(reading(18)).await.err().unwrap();
+    assert_eq!(error, Reason::ResultTooLarge { limit: 17 << 20 }.into());
+    assert_eq!(node.get("applied").await.unwrap().value, None);
+    client.txn(reading(16)).await.unwrap();
+    node.shutdown().await.unwrap();
 }

@@ -180,6 +180,12 @@ impl NodeService for Service {
         self.node().map_or(usize::MAX, |node| node.config.limits.max_txn_ops)
     }
 
+    fn max_write_response_len(&self) -> usize {
+        // Room for the largest value, which still fits into the memory bound of the smallest node.
+        const LEN_MIN: usize = 17 << 20;
+        self.node().map_or(usize::MAX, |node| node.config.limits.max_inflight_bytes.max(LEN_MIN))
+    }
+
     fn limits(&self) -> ServerLimits {
         self.node().map(|node| node.config.server_limits()).unwrap_or_default()
     }
