@@ -2,9 +2,9 @@
 //!
 //! Only one cluster runs at a time, because its background work would slow down another. Each part starts a new one.
 
+mod app;
 mod client;
 mod data;
-mod job_queue;
 mod log;
 mod native;
 mod plot;
@@ -227,7 +227,7 @@ impl Part {
             }
             Self::Queue => queue::measure(system.servers(dir, sizes.cache_mib).await?, sizes, column).await,
             Self::Native => native::measure(system.processes(dir, sizes.cache_mib).await?, data, sizes, column).await,
-            Self::App => job_queue::measure(system.kind.engine()?, sizes.app_jobs, dir, column).await,
+            Self::App => app::measure(system.kind.engine()?, sizes.app_jobs, dir, column).await,
             Self::Log => log::measure(system.kind, dir, column).await,
         }
     }

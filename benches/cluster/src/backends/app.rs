@@ -1,12 +1,12 @@
-//! A job queue as a typed application, on three nodes in this process.
+//! The typed application of `examples/job-queue`, on three nodes in this process.
 
 use std::path::Path;
-use std::time::Duration;
 
 use d_engine::Node;
-use d_engine::app::{App, Context, Handle, Table, View};
+use d_engine::app::Handle;
 use d_engine::config::Engine;
 use d_engine_harness::load::Cost;
+use job_queue::{Command, Queue};
 use three_nodes::{Result, free_peers, member};
 
 use super::CLIENTS;
@@ -38,7 +38,7 @@ async fn run(nodes: &[Node], jobs: u64, column: &mut Column<'_>) -> Result<()> {
     let (worker, before) = (queue.clone(), Cost::of_this_process());
     let completed = repeat(CLIENTS, Until::Count(jobs), move |number| job(worker.clone(), number + 1)).await?;
     let cpu = Cost::of_this_process().since(before).processor;
-    if queue.query(()).await? {
+    if !queue.query(1).await?.is_empty() {
         return Err("a job is still waiting".into());
     }
     column.add("typed job queue, jobs/s", completed.per_second());
@@ -49,49 +49,7 @@ async fn run(nodes: &[Node], jobs: u64, column: &mut Column<'_>) -> Result<()> {
 /// Pushes a job, and then claims and finishes the oldest one.
 async fn job(queue: Handle<Queue>, number: u64) -> std::result::Result<(), String> {
     let call = async |command| queue.call(command).await.map_err(|error| error.to_string())?;
-    call(Command::Push(format!("job {number:012}"))).await?;
-    let claimed = call(Command::Claim).await?;
-    call(Command::Finish(claimed)).await.map(drop)
-}
-
-#[derive(serde::Serialize, serde::Deserialize)]
-enum Command {
-    Push(String),
-    Claim,
-    Finish(String),
-}
-
-const WAITING: Table<String, ()> = Table::new("waiting");
-
-struct Queue;
-
-impl App for Queue {
-    const NAME: &str = "jobs";
-    type Command = Command;
-    type Output = String;
-    type Error = String;
-    type Query = ();
-    type Answer = bool;
-    type Event = String;
-
-    fn apply(cx: &mut Context<'_, Self>, command: Command) -> std::result::Result<String, String> {
-        match command {
-            Command::Push(job) => {
-                cx.put(WAITING, &job, &());
-                cx.emit(job.clone()); // wakes subscribers
-                Ok(job)
-            }
-            Command::Claim => {
-                let (job, ()) = cx.range(WAITING, .., 1).pop().ok_or("no job is waiting")?;
-                cx.remove(WAITING, &job);
-                cx.schedule(&job, cx.now() + Duration::from_secs(30), Command::Push(job.clone()));
-                Ok(job)
-            }
-            Command::Finish(job) => cx.cancel(&job).then_some(job).ok_or("the job is not claimed".into()),
-        }
-    }
-
-    fn query(view: &View<'_>, (): ()) -> bool {
-        !view.range(WAITING, .., 1).is_empty() // is any job waiting?
-    }
+    call(Command::Push { payload: format!("job {number:012}") }).await?;
+    let claimed = call(Command::Claim { ttl: STEP_TIMEOUT }).await?;
+    call(Command::Finish { id: claimed.id, attempt: claimed.attempt }).await.map(drop)
 }
