@@ -12,10 +12,8 @@ use three_nodes::Result;
 
 use crate::processes::{Binary, Processes};
 use crate::report::{mib, stated};
+use crate::restart::Stored;
 use crate::writes::{self, key, value};
-
-/// The number of keys that are compared after the recovery.
-const CHECKED_KEYS: u64 = 2000;
 
 #[derive(Debug, Args)]
 pub(crate) struct Large {
@@ -83,14 +81,12 @@ impl Large {
 
         // The last write before the kill adds a key, so that its loss would be noticed.
         call(node.client.clone(), true, keys, value_bytes).await?;
+        let stored = Stored::on(&node, 1, keys + 1, value_bytes).await?;
         node.nodes.kill(1)?;
         let started = Instant::now();
         self.start(&mut node, engine).await?;
-        call(node.client.clone(), false, keys, value_bytes).await?;
-        show("seconds from a restart after kill -9 to the first read", started.elapsed().as_secs_f64());
-        for number in (0..CHECKED_KEYS).map(|n| n * keys / CHECKED_KEYS) {
-            call(node.client.clone(), false, number, value_bytes).await?;
-        }
+        let seconds = stored.seconds_until_served(&node, 1, started).await?;
+        show("seconds from a restart after kill -9 to the first read", seconds);
         node.shut_down().await
     }
 

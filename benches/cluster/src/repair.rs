@@ -1,6 +1,5 @@
 //! The cost of recovery: how long an emptied or killed replica is out of service, and how much a consistency check slows down writes.
 
-mod restart;
 mod rolling;
 
 use std::path::{Path, PathBuf};
@@ -15,6 +14,7 @@ use tokio::process::Command;
 
 use crate::processes::{Binary, Processes};
 use crate::report::{self, Row, at_most, stated};
+use crate::restart;
 use crate::writes::{self, Rates};
 
 const VALUE_BYTES: usize = 1024;
@@ -84,7 +84,7 @@ impl Repair {
                 Part::Small => rejoin(&program, dir.path(), 1, 30.0).await,
                 Part::Large => rejoin(&program, dir.path(), self.state_mib, 60.0).await,
                 Part::Check => self.check(&program, dir.path()).await,
-                Part::Restart => restart::measure(self, &program, dir.path()).await,
+                Part::Restart => restart::in_cluster(&program, dir.path(), self.keys, self.entries).await,
                 Part::Rolling => rolling::measure(self, &program, dir.path()).await,
             };
             let measured = measured.map_err(|why| format!("{why}{}", log_tails(dir.path())).into());

@@ -1,4 +1,4 @@
-//! One node on each storage engine: a restart after `kill -9` just after a snapshot, compared with a clean restart.
+//! The time from the start of a stopped or killed node until it serves its data again.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -9,11 +9,11 @@ use three_nodes::Result;
 
 use crate::processes::{Binary, Processes};
 use crate::repair::QUIET;
-use crate::report::stated;
+use crate::report::{Row, at_most, stated};
 use crate::writes::{self, key, value};
 
 /// The number of keys that are compared after each restart.
-const CHECKED_KEYS: u64 = 200;
+const CHECKED_KEYS: u64 = 2000;
 
 #[derive(Debug, Args)]
 pub(crate) struct Restart {
@@ -45,51 +45,101 @@ impl Restart {
 
     async fn measure_engine(&self, engine: &str, dir: &Path) -> Result<()> {
         let show = |what: &str, figure: f64| println!("{}", stated(&format!("{engine}: {what}"), figure));
+        let value_bytes = self.value_bytes as usize;
         let setting = format!("storage.engine={engine}");
         let settings = [QUIET, &[&setting, "limits.request_timeout_ms=60000"]].concat();
         let mut node = Processes::start(&self.binary.path()?, dir, 1, &settings).await?;
         let started = Instant::now();
-        writes::fill(&node.client, self.keys, self.value_bytes as usize).await?;
+        writes::fill(&node.client, self.keys, value_bytes).await?;
         show(
             &format!("loading {} values of {} bytes, s", self.keys, self.value_bytes),
             started.elapsed().as_secs_f64(),
         );
         node.snapshot(1).await?;
 
+        let stored = Stored::on(&node, 1, self.keys, value_bytes).await?;
         let started = Instant::now();
         node.shut_down().await?;
         show("clean stop, s", started.elapsed().as_secs_f64());
-        let clean = self.restart(&mut node, &settings, self.keys - 1).await?;
+        let clean = restart(&mut node, 1, &settings, &stored).await?;
         show("clean restart, s", clean);
 
         // This write makes the files of the clean stop older than the snapshot.
-        node.client.put(key(self.keys), value(self.keys, self.value_bytes as usize)).await?;
+        node.client.put(key(self.keys), value(self.keys, value_bytes)).await?;
         let started = Instant::now();
         node.snapshot(1).await?;
         show("snapshot, s", started.elapsed().as_secs_f64());
+        let stored = Stored::on(&node, 1, self.keys + 1, value_bytes).await?;
         node.nodes.kill(1)?;
-        let crashed = self.restart(&mut node, &settings, self.keys).await?;
+        let crashed = restart(&mut node, 1, &settings, &stored).await?;
         show("restart after kill -9, s", crashed);
         show("    ÷ clean restart", crashed / clean);
         Ok(node.nodes.kill(1)?)
     }
+}
 
-    /// Returns the seconds from the start of the process until the key `last` has been read.
-    async fn restart(&self, node: &mut Processes, settings: &[&str], last: u64) -> Result<f64> {
-        // The old client would add its reconnection delay.
-        node.client = node.client_of(1)?;
-        let started = Instant::now();
-        node.start_node(1, settings)?;
-        node.wait_until(1, "leads", |status| status.leader.is_some()).await?;
-        self.check(node, last).await?;
-        let seconds = started.elapsed().as_secs_f64();
-        for number in (0..CHECKED_KEYS).map(|n| n * last / CHECKED_KEYS) {
-            self.check(node, number).await?;
-        }
-        Ok(seconds)
+/// Kills and restarts each of three nodes, which have `keys` keys in their snapshots and `entries` entries to replay.
+pub(crate) async fn in_cluster(program: &Path, dir: &Path, keys: u64, entries: u64) -> Result<Vec<Row>> {
+    const VALUE_BYTES: usize = 256;
+    const CALLERS: usize = 400;
+    let mut cluster = Processes::start(program, dir, 3, QUIET).await?;
+    eprintln!("  {keys} keys of {VALUE_BYTES} bytes, snapshots on all nodes, {entries} entries");
+    writes::fill(&cluster.client, keys, VALUE_BYTES).await?;
+    let leader = cluster.leader().await?;
+    let last = cluster.status(leader).await?.commit;
+    for id in cluster.nodes.ids() {
+        cluster.wait_until(id, "has applied the fill", |status| status.applied >= last).await?;
+        cluster.snapshot(id).await?;
+    }
+    writes::append(&cluster.client, entries, CALLERS).await?;
+
+    let leader = cluster.leader().await?;
+    let stored = Stored::on(&cluster, leader, keys, VALUE_BYTES).await?;
+    let followers = cluster.nodes.ids().into_iter().filter(|id| *id != leader);
+    let mut slowest = 0.0_f64;
+    for id in followers.chain([leader]) {
+        cluster.nodes.kill(id)?;
+        slowest = slowest.max(restart(&mut cluster, id, QUIET, &stored).await?);
+    }
+    let what = format!("slowest restart after kill -9, with {keys} keys and {entries} entries to replay, s");
+    Ok(vec![at_most(&what, slowest, 3.0)])
+}
+
+async fn restart(cluster: &mut Processes, id: u64, settings: &[&str], stored: &Stored) -> Result<f64> {
+    // The old client would add its reconnection delay.
+    cluster.client = cluster.client_of(id)?;
+    let started = Instant::now();
+    cluster.start_node(id, settings)?;
+    stored.seconds_until_served(cluster, id, started).await
+}
+
+/// What a node must still have after a restart: the log up to `commit`, and the keys of [`writes::fill`].
+pub(crate) struct Stored {
+    commit: u64,
+    keys: u64,
+    value_bytes: usize,
+}
+
+impl Stored {
+    /// Reads the commit index from the leader, which must still be running.
+    pub(crate) async fn on(cluster: &Processes, leader: u64, keys: u64, value_bytes: usize) -> Result<Self> {
+        Ok(Self { commit: cluster.status(leader).await?.commit, keys, value_bytes })
     }
 
-    async fn check(&self, node: &Processes, number: u64) -> Result<()> {
-        Ok(writes::verify(node.client.clone(), number, self.value_bytes as usize).await?)
+    /// Returns the seconds from `started` until the last key has been read from node `id`. Then verifies a sample of the others.
+    pub(crate) async fn seconds_until_served(&self, cluster: &Processes, id: u64, started: Instant) -> Result<f64> {
+        cluster
+            .wait_until(id, "has applied its log", |status| status.applied >= self.commit && status.leader.is_some())
+            .await?;
+        let client = cluster.client_of(id)?;
+        if let Some(last) = self.keys.checked_sub(1) {
+            writes::verify(client.clone(), last, self.value_bytes).await?;
+        }
+        let seconds = started.elapsed().as_secs_f64();
+        let checked = self.keys.min(CHECKED_KEYS);
+        for number in (0..checked).map(|n| n * self.keys / checked) {
+            writes::verify(client.clone(), number, self.value_bytes).await?;
+        }
+        Ok(seconds)
     }
 }
