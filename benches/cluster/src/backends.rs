@@ -105,6 +105,22 @@ enum Part {
 }
 
 impl Backends {
+    /// Selects only the part `requests`, on 10,000 keys in the file engine and in etcd.
+    pub(crate) fn file_and_etcd(dir: &Path, binary: &Binary, etcd: &Path, rounds: u32, seconds: f64) -> Self {
+        Self {
+            dir: dir.into(),
+            binary: binary.clone(),
+            baseline: None,
+            etcd: etcd.into(),
+            systems: vec![Kind::Etcd, Kind::File],
+            only: vec![Part::Requests],
+            rounds,
+            json: None,
+            plot: None,
+            sizes: Sizes { keys: vec![10_000], cache_mib: 256, puts: None, jobs: 0, app_jobs: 0, seconds },
+        }
+    }
+
     pub(crate) async fn measure(&self) -> Result<()> {
         if !cfg!(target_os = "linux") {
             return Err("this benchmark reads /proc, which requires Linux".into());

@@ -1,10 +1,8 @@
 //! The etcd API of d-engine: its throughput and CPU time compared with etcd's, and the cost of watchers, leases and history.
 
 pub(crate) mod calls;
-mod cpu;
 mod history;
 mod leases;
-mod rates;
 mod watchers;
 
 use std::path::PathBuf;
@@ -16,6 +14,7 @@ use d_engine_harness::load::{Figures, Load, Round};
 use three_nodes::Result;
 
 use crate::alternate::alternate;
+use crate::backends::Backends;
 use crate::processes::Binary;
 use crate::report;
 
@@ -24,10 +23,9 @@ const CLIENTS: usize = 100;
 /// A part that can be measured by itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// Puts and linearizable gets of 100 callers, on d-engine and on etcd
-    Rates,
-    /// The servers' CPU time per request, at full load and at 200 requests/s
-    Cpu,
+    /// Throughput and CPU time of the file engine and of etcd, as in `backends --only requests`
+    #[value(alias = "rates", alias = "cpu")]
+    Requests,
     /// One put reaches many watchers
     Watchers,
     /// Many leases are kept alive
@@ -47,12 +45,12 @@ pub(crate) struct Etcd {
     #[arg(long, default_value = "etcd")]
     etcd: PathBuf,
     /// Measures only these parts
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Rates, Part::Cpu, Part::Watchers, Part::Leases, Part::History])]
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Requests, Part::Watchers, Part::Leases, Part::History])]
     only: Vec<Part>,
     /// Seconds of each round of load
     #[arg(long, default_value_t = 3.0, value_parser = crate::seconds)]
     seconds: f64,
-    /// Rounds of each side of a comparison, after a warm-up round
+    /// Rounds of each side of a comparison
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// Watchers of one key
@@ -76,8 +74,12 @@ impl Etcd {
             eprintln!("{}", name(part));
             let dir = tempfile::tempdir_in(&self.dir)?;
             let rows = match part {
-                Part::Rates => rates::measure(self, &program, dir.path()).await,
-                Part::Cpu => cpu::measure(self, &program, dir.path()).await,
+                Part::Requests => {
+                    let requests =
+                        Backends::file_and_etcd(dir.path(), &self.binary, &self.etcd, self.rounds, self.seconds);
+                    // It prints its own table.
+                    requests.measure().await.map(|()| Vec::new())
+                }
                 Part::Watchers => watchers::measure(self, &program, dir.path()).await,
                 Part::Leases => leases::measure(self, &program, dir.path()).await,
                 Part::History => history::measure(self, &program, dir.path()).await,
@@ -93,11 +95,12 @@ impl Etcd {
         sides: [S; 2],
         round: impl AsyncFn(&S, &Load) -> Result<Round>,
     ) -> Result<([Figures; 2], f64)> {
-        let load = self.load(None);
+        let load = Load {
+            clients: CLIENTS,
+            rate: None,
+            round: Duration::from_secs_f64(self.seconds),
+            rounds: self.rounds as usize,
+        };
         alternate(&load, async |side, _| round(&sides[side], &load).await).await
-    }
-
-    fn load(&self, rate: Option<u64>) -> Load {
-        Load { clients: CLIENTS, rate, round: Duration::from_secs_f64(self.seconds), rounds: self.rounds as usize }
     }
 }

@@ -15,7 +15,7 @@ pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The binary whose nodes are measured.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct Binary {
     /// The d-engine binary; by default the one in the directory of this program
     #[arg(long, visible_alias = "binary")]

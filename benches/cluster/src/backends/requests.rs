@@ -4,6 +4,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use cluster_bench::servers::{Servers, resident_bytes};
+use cluster_bench::{Work, name};
 use d_engine_harness::processes::LocalCluster;
 use three_nodes::Result;
 use tokio::task::JoinSet;
@@ -21,8 +22,9 @@ use crate::report::mib;
 /// Their 2 KiB values exceed the 16 MiB of recent events that a node buffers for watches.
 const TRANSACTIONS: u64 = 10_000;
 const EVENTS_PER_WATCH: u64 = 10_000;
-/// 200 puts per second.
-const PUT_INTERVAL: Duration = Duration::from_millis(5);
+/// 200 requests per second.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(5);
+const LIGHT_LOAD_REQUESTS: u64 = 400;
 
 /// Each step connects again, in case the previous one has caused an election.
 pub(super) async fn measure(
@@ -41,6 +43,7 @@ pub(super) async fn measure(
     footprint(&servers.nodes, "after the puts", column)?;
     gets(&servers, data, &retained, sizes, column).await?;
     pages(&servers, data, sizes, column).await?;
+    light_load(&servers, data, column).await?;
     transactions(&servers, data, &retained, column).await?;
     watches(&servers, &retained, sizes, column).await?;
     background_work(&servers, data, sizes, column).await?;
@@ -89,6 +92,28 @@ async fn pages(servers: &Servers, data: Data, sizes: &Sizes, column: &mut Column
     };
     let pages = Measured::of(&servers.nodes, Completed::timed(run)).await?;
     column.compare("put and page of 500 with a count, ms of CPU", pages.cpu_us / 1e3, Ratio::EtcdToOurs);
+    Ok(())
+}
+
+/// Requests that arrive one at a time cannot share a batch, so each costs more.
+async fn light_load(servers: &Servers, data: Data, column: &mut Column<'_>) -> Result<()> {
+    let client = EtcdClient::connect(servers).await?;
+    for work in [Work::Get, Work::Put] {
+        let run = async {
+            let mut ticks = interval(REQUEST_INTERVAL);
+            for _ in 0..LIGHT_LOAD_REQUESTS {
+                ticks.tick().await;
+                if work == Work::Put {
+                    client.clone().put(data, fastrand::u64(..)).await?;
+                } else {
+                    client.clone().get(data, data.random_key(), None).await?;
+                }
+            }
+            Ok(LIGHT_LOAD_REQUESTS)
+        };
+        let measured = Measured::of(&servers.nodes, Completed::timed(run)).await?;
+        column.compare(&format!("{} at 200 requests/s, µs of CPU", name(&work)), measured.cpu_us, Ratio::EtcdToOurs);
+    }
     Ok(())
 }
 
@@ -147,7 +172,7 @@ async fn background_work(servers: &Servers, data: Data, sizes: &Sizes, column: &
 
 /// Writes until `work` completes, and also returns its output. A put does not wait for earlier ones, so a stall counts in full.
 async fn put_p99_ms<T>(client: &EtcdClient, data: Data, work: impl Future<Output = T>) -> Result<(f64, T)> {
-    let (mut work, mut ticks, mut puts) = (std::pin::pin!(work), interval(PUT_INTERVAL), JoinSet::new());
+    let (mut work, mut ticks, mut puts) = (std::pin::pin!(work), interval(REQUEST_INTERVAL), JoinSet::new());
     let output = loop {
         tokio::select! {
             biased;

@@ -31,32 +31,20 @@ pub(crate) async fn round(
     keys: u32,
     load: &Load,
 ) -> Result<(Round, Cost)> {
-    round_of(servers, node, load, move |channel, random| call(channel, work, random % u64::from(keys))).await
-}
-
-/// Like [`round`], for any call. It receives a random number.
-pub(super) async fn round_of<F>(
-    servers: &Servers,
-    node: &Endpoint,
-    load: &Load,
-    call: impl Fn(Channel, u64) -> F + Clone + Send + 'static,
-) -> Result<(Round, Cost)>
-where
-    F: Future<Output = std::result::Result<(), Status>> + Send + 'static,
-{
     let mut channels = Vec::new();
     for _ in 0..CONNECTIONS.min(load.clients) {
         channels.push(node.connect().await?);
     }
     let channels = Arc::new(channels);
     let before: Vec<(u32, Cost)> = servers.nodes.pids().into_values().map(|pid| (pid, Cost::of(pid))).collect();
-    let any = move |random| call(channels[fastrand::usize(..channels.len())].clone(), random);
+    let any =
+        move |random: u64| call(channels[fastrand::usize(..channels.len())].clone(), work, random % u64::from(keys));
     let (round, mut cost) = (load.round(any).await?, Cost::default());
     before.into_iter().for_each(|(pid, before)| cost += Cost::of(pid).since(before));
     Ok((round, cost))
 }
 
-pub(super) async fn call(channel: Channel, work: Work, number: u64) -> std::result::Result<(), Status> {
+async fn call(channel: Channel, work: Work, number: u64) -> std::result::Result<(), Status> {
     let (mut client, key) = (KvClient::new(channel), key_of(number));
     if work == Work::Put {
         return client
