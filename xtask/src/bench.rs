@@ -31,7 +31,7 @@ pub(crate) enum Benchmark {
     Backup(Options),
     /// The etcd API compared with etcd, using the same client; 10,000 watches, 100,000 leases, the cost of history
     Etcd(Options),
-    /// Every storage backend and etcd under the same work: CPU time, latency, queues, memory, disk and the logs
+    /// Every storage backend and etcd under the same work: CPU time, latency, queues, memory and disk
     Backends(Options),
     /// The outage of a move from etcd by snapshot and restore
     Migration(Options),
@@ -70,24 +70,24 @@ pub(crate) struct Options {
 
 pub(crate) fn bench(benchmark: &Benchmark) -> Result<(), Failed> {
     match benchmark {
-        Benchmark::Storage(options) => measure(&storage(), options),
-        Benchmark::Kv(options) => measure(&[Program::Criterion("d-engine-kv", "machine")], options),
-        Benchmark::Embedded(options) => measure(&[Program::Cluster("embedded")], options),
-        Benchmark::Grpc(options) => measure(&[Program::Cluster("grpc")], options),
-        Benchmark::App(options) => measure(&[Program::Cluster("app")], options),
-        Benchmark::Network(options) => measure(&[Program::Cluster("network")], options),
-        Benchmark::Conditions(options) => measure(&[Program::Cluster("conditions")], options),
-        Benchmark::Repair(options) => measure(&[Program::Cluster("repair")], options),
-        Benchmark::Backup(options) => measure(&[Program::Cluster("backup")], options),
-        Benchmark::Etcd(options) => measure(&[Program::Cluster("etcd")], options),
-        Benchmark::Backends(options) => measure(&[Program::Cluster("backends")], options),
-        Benchmark::Migration(options) => measure(&[Program::Script("migration.sh")], options),
-        Benchmark::Growth(options) => measure(&[Program::Cluster("growth")], options),
-        Benchmark::Large(options) => measure(&[Program::Cluster("large")], options),
-        Benchmark::Restart(options) => measure(&[Program::Cluster("restart")], options),
-        Benchmark::Peers(options) => measure(&[Program::Peers("cluster")], options),
-        Benchmark::Consensus(options) => measure(&[Program::Peers("consensus")], options),
-        Benchmark::Log(options) => measure(&[Program::Peers("log")], options),
+        Benchmark::Storage(options) => measure(&storage("backends"), options),
+        Benchmark::Kv(options) => measure(&Program::Criterion("d-engine-kv", "machine"), options),
+        Benchmark::Embedded(options) => measure(&Program::Cluster("embedded"), options),
+        Benchmark::Grpc(options) => measure(&Program::Cluster("grpc"), options),
+        Benchmark::App(options) => measure(&Program::Cluster("app"), options),
+        Benchmark::Network(options) => measure(&Program::Cluster("network"), options),
+        Benchmark::Conditions(options) => measure(&Program::Cluster("conditions"), options),
+        Benchmark::Repair(options) => measure(&Program::Cluster("repair"), options),
+        Benchmark::Backup(options) => measure(&Program::Cluster("backup"), options),
+        Benchmark::Etcd(options) => measure(&Program::Cluster("etcd"), options),
+        Benchmark::Backends(options) => measure(&Program::Cluster("backends"), options),
+        Benchmark::Migration(options) => measure(&Program::Script("migration.sh"), options),
+        Benchmark::Growth(options) => measure(&Program::Cluster("growth"), options),
+        Benchmark::Large(options) => measure(&Program::Cluster("large"), options),
+        Benchmark::Restart(options) => measure(&Program::Cluster("restart"), options),
+        Benchmark::Peers(options) => measure(&Program::Peers("cluster"), options),
+        Benchmark::Consensus(options) => measure(&Program::Peers("consensus"), options),
+        Benchmark::Log(options) => measure(&Program::Peers("log"), options),
         Benchmark::Gate { update } => run(
             "the gate",
             cargo(&target()?, "run --quiet --locked -p gate -- check").args(update.then_some("--update")),
@@ -95,13 +95,9 @@ pub(crate) fn bench(benchmark: &Benchmark) -> Result<(), Failed> {
     }
 }
 
-fn storage() -> Vec<Program> {
-    let backends = if includes_rocksdb() { "storage-bench --features=rocksdb" } else { "storage-bench" };
-    vec![
-        Program::Criterion(backends, "backends"),
-        Program::Criterion("d-engine-file", "log"),
-        Program::Criterion("d-engine-file", "kv"),
-    ]
+fn storage(benchmark: &'static str) -> Program {
+    let package = if includes_rocksdb() { "storage-bench --features=rocksdb" } else { "storage-bench" };
+    Program::Criterion(package, benchmark)
 }
 
 /// Returns whether RocksDB can be built, and warns if not.
@@ -113,36 +109,31 @@ fn includes_rocksdb() -> bool {
     is_ready
 }
 
-fn measure(programs: &[Program], options: &Options) -> Result<(), Failed> {
+fn measure(program: &Program, options: &Options) -> Result<(), Failed> {
     let target = target()?;
     // The path must be absolute, because cargo runs each benchmark in the directory of its package.
     let scratch = std::path::absolute(options.dir.as_ref().unwrap_or(&target).join("d-engine-bench-scratch"))
         .map_err(|error| format!("could not resolve --dir: {error}"))?;
     // An interrupted run may have left data here.
     empty(&scratch)?;
-    let result = measure_in(&scratch, &target, programs, options);
+    let result = measure_in(&scratch, &target, program, options);
     if let Err(error) = fs::remove_dir_all(&scratch) {
         eprintln!("could not remove {}: {error}", scratch.display());
     }
     result
 }
 
-fn measure_in(scratch: &Path, target: &Path, programs: &[Program], options: &Options) -> Result<(), Failed> {
+fn measure_in(scratch: &Path, target: &Path, program: &Program, options: &Options) -> Result<(), Failed> {
     machine::check_directory(scratch)?;
-    for program in programs {
-        run("the build of the benchmark", &mut program.build(target))?;
-    }
+    run("the build of the benchmark", &mut program.build(target))?;
     if let Err(why) = machine::check_idle(scratch) {
         if !options.force && !options.arguments.iter().any(|argument| argument == "--help") {
             return Err(format!("{why}; wait until it is idle, or use --force").into());
         }
         eprintln!("warning: {why}");
     }
-    for program in programs {
-        let mut command = program.run(target, scratch);
-        machine::watch_steal(|| run("the benchmark", command.args(&options.arguments).stdin(Stdio::null())))?;
-    }
-    Ok(())
+    let mut command = program.run(target, scratch);
+    machine::watch_steal(|| run("the benchmark", command.args(&options.arguments).stdin(Stdio::null())))
 }
 
 enum Program {

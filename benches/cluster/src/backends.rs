@@ -5,7 +5,6 @@
 mod app;
 mod client;
 mod data;
-mod log;
 mod native;
 mod plot;
 mod queue;
@@ -100,8 +99,6 @@ enum Part {
     Native,
     /// A job queue, on three nodes in this process
     App,
-    /// Each backend's own log, in this process, compared with the targets for a LogStore
-    Log,
 }
 
 impl Backends {
@@ -225,7 +222,7 @@ impl Part {
         match self {
             Self::Requests | Self::Queue => true,
             Self::Native => system.kind != Kind::Etcd,
-            Self::App | Self::Log => system.kind != Kind::Etcd && !system.is_baseline,
+            Self::App => system.kind != Kind::Etcd && !system.is_baseline,
         }
     }
 
@@ -244,7 +241,6 @@ impl Part {
             Self::Queue => queue::measure(system.servers(dir, sizes.cache_mib).await?, sizes, column).await,
             Self::Native => native::measure(system.processes(dir, sizes.cache_mib).await?, data, sizes, column).await,
             Self::App => app::measure(system.kind.engine()?, sizes.app_jobs, dir, column).await,
-            Self::Log => log::measure(system.kind, dir, column).await,
         }
     }
 }

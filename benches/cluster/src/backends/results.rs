@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use d_engine_harness::load::Spread;
-use serde::Serialize;
 use serde_json::{Value, json};
 
 const ETCD: &str = "etcd";
@@ -18,7 +17,6 @@ pub(super) struct Results {
 struct Row {
     name: String,
     ratio: Option<Ratio>,
-    target: Option<Target>,
     /// Figures by system and round.
     cells: BTreeMap<String, BTreeMap<u32, f64>>,
 }
@@ -29,13 +27,6 @@ pub(super) enum Ratio {
     EtcdToOurs,
     OursToEtcd,
     OursToBaseline,
-}
-
-#[derive(Clone, Copy, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Target {
-    Above(f64),
-    Below(f64),
 }
 
 /// Records and prints the figures of one system in one round.
@@ -63,13 +54,8 @@ impl Results {
     pub(super) fn table(&self) -> String {
         let mut table = format!("| | {} |\n|---|{}", self.systems.join(" | "), "--:|".repeat(self.systems.len()));
         for row in self.rows_and_ratios() {
-            let target = match row.target {
-                Some(Target::Above(limit)) => format!(" (target > {limit})"),
-                Some(Target::Below(limit)) => format!(" (target < {limit})"),
-                None => String::new(),
-            };
             let cells = Vec::from_iter(self.systems.iter().map(|system| row.cell(system).unwrap_or_default()));
-            table += &format!("\n| {}{target} | {} |", row.name, cells.join(" | "));
+            table += &format!("\n| {} | {} |", row.name, cells.join(" | "));
         }
         table
     }
@@ -77,7 +63,7 @@ impl Results {
     pub(super) fn json(&self) -> Value {
         let rows = self.rows_and_ratios().map(|row| {
             let medians = row.cells.keys().filter_map(|system| Some((system, row.spread(system)?.median)));
-            json!({ "name": row.name, "target": row.target, "median": BTreeMap::from_iter(medians), "rounds": row.cells })
+            json!({ "name": row.name, "median": BTreeMap::from_iter(medians), "rounds": row.cells })
         });
         json!({ "systems": self.systems, "rows": Vec::from_iter(rows), "failures": self.failures })
     }
@@ -103,10 +89,6 @@ impl Column<'_> {
 
     pub(super) fn compare(&mut self, name: &str, figure: f64, ratio: Ratio) {
         self.record(name, figure).ratio = Some(ratio);
-    }
-
-    pub(super) fn check(&mut self, name: &str, figure: f64, target: Target) {
-        self.record(name, figure).target = Some(target);
     }
 
     fn record(&mut self, name: &str, figure: f64) -> &mut Row {
@@ -158,11 +140,7 @@ impl Row {
         let Spread { lowest, median, highest } = self.spread(system)?;
         let range =
             if lowest < highest { format!(" ({}–{})", rounded(lowest), rounded(highest)) } else { String::new() };
-        let is_met = self.target.is_none_or(|target| match target {
-            Target::Above(limit) => median > limit,
-            Target::Below(limit) => median < limit,
-        });
-        Some(format!("{}{range}{}", rounded(median), if is_met { "" } else { ", missed" }))
+        Some(format!("{}{range}", rounded(median)))
     }
 
     fn spread(&self, system: &str) -> Option<Spread> {
@@ -202,16 +180,5 @@ mod tests {
         assert_eq!(results.table(), expected.join("\n"));
         let ratio = &results.json()["rows"][1];
         assert_eq!((&ratio["median"]["redb"], &ratio["rounds"]["redb"]), (&json!(3.0), &json!({ "2": 3.0 })));
-    }
-
-    #[test]
-    fn missed_targets_are_marked() {
-        let mut results = Results::new(vec!["file".into(), "sled".into()]);
-        for (system, figure) in [("file", 0.5), ("sled", 20.0)] {
-            results.column(system.into(), 1).check("time", figure, Target::Below(1.0));
-            results.column(system.into(), 1).check("speed", figure, Target::Above(1.0));
-        }
-        let expected = ["| time (target < 1) | 0.50 | 20.0, missed |", "| speed (target > 1) | 0.50, missed | 20.0 |"];
-        assert_eq!(Vec::from_iter(results.table().lines().skip(2)), expected);
     }
 }

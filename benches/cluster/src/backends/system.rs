@@ -77,11 +77,7 @@ impl Kind {
             Self::Redb => Ok(Engine::register::<d_engine_redb::Redb>()),
             #[cfg(feature = "sled")]
             Self::Sled => Ok(Engine::Sled),
-            _ => Err(self.missing_feature().into()),
+            _ => Err(format!("cluster-bench was built without the feature {}", name(&self)).into()),
         }
-    }
-
-    pub(super) fn missing_feature(self) -> String {
-        format!("cluster-bench was built without the feature {}", name(&self))
     }
 }
