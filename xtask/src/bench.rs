@@ -13,7 +13,7 @@ use crate::{Failed, cargo_command, libclang, root, run, target};
 pub(crate) enum Benchmark {
     /// The logs and key-value stores of the storage engines; RocksDB is included if it can be built
     Storage(Options),
-    /// The key-value state machine: applying, reads, watches, leases, snapshots
+    /// The key-value state machine on each storage engine: applying, reads, watches, leases, snapshots
     Kv(Options),
     /// Three nodes under load, called in process
     Embedded(Options),
@@ -71,7 +71,7 @@ pub(crate) struct Options {
 pub(crate) fn bench(benchmark: &Benchmark) -> Result<(), Failed> {
     match benchmark {
         Benchmark::Storage(options) => measure(&storage("backends"), options),
-        Benchmark::Kv(options) => measure(&Program::Criterion("d-engine-kv", "machine"), options),
+        Benchmark::Kv(options) => measure(&storage("machine"), options),
         Benchmark::Embedded(options) => measure(&Program::Cluster("embedded"), options),
         Benchmark::Grpc(options) => measure(&Program::Cluster("grpc"), options),
         Benchmark::App(options) => measure(&Program::Cluster("app"), options),
