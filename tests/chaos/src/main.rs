@@ -33,6 +33,7 @@ mod report;
 mod rotation;
 mod schedule;
 mod security;
+mod shim;
 mod tmpfs;
 mod upgrade;
 mod upkeep;

@@ -111,7 +111,7 @@ impl Network {
     }
 }
 
-/// A loopback address of its own for each machine. `accidents/shim.c` knows these too.
+/// A loopback address of its own for each machine. `shim.c` knows these too.
 pub(crate) fn machine_address(machine: Id) -> Ipv4Addr {
     Ipv4Addr::new(127, 0, 1, machine as u8)
 }

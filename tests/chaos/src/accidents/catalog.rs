@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use super::machine::Machine;
 use super::scripts;
-use super::shim::Switch;
 use super::site::Site;
 use crate::network::Id;
+use crate::shim::Switch;
 
 const THREE_HOURS_S: i64 = 3 * 3600;
 /// The quota is meant as 8 GiB.

@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use d_engine_harness::processes::{Lifetime, Process};
 
 use super::rig::Rig;
-use super::shim::{Switch, Switches};
 use super::tmpfs::Tmpfs;
 use crate::network::{self, Id};
 use crate::nodes::with_memory_limit;
+use crate::shim::{Switch, Switches};
 
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 /// The exit code for a wrong configuration, after which the node is not restarted.
@@ -104,7 +104,7 @@ impl Machine {
             command = with_memory_limit(&command, mib);
         }
         self.switches.preload(command.env_clear(), &rig.shim, &self.disk());
-        command.env("ACCIDENTS_ADDRESS", network::machine_address(self.number).to_string());
+        command.env("CHAOS_ADDRESS", network::machine_address(self.number).to_string());
         command
     }
 

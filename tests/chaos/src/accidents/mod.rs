@@ -16,7 +16,6 @@ mod plan;
 mod rig;
 mod scripts;
 mod setup;
-mod shim;
 mod site;
 mod summary;
 mod trial;

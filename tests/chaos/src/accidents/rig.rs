@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 
-use super::shim;
+use crate::shim;
 
 pub(super) struct Rig {
     /// The binary under test.

@@ -9,10 +9,10 @@ use super::clients;
 use super::findings::Rule;
 use super::ledger::{ACCOUNT, value_of};
 use super::setup::{self, LOGGED, SECOND_CHUNK_AFTER, SNAPSHOT_BYTES};
-use super::shim::Switch;
 use super::site::{BULK_LEN, NODES, Site};
 use crate::damage::files::{self, Role};
 use crate::network::Id;
+use crate::shim::Switch;
 
 /// The log records a batch as fsynced after about 100 ms.
 const UNCONFIRMED_FOR: Duration = Duration::from_millis(70);

@@ -18,8 +18,8 @@ use super::findings::{Findings, Rule};
 use super::ledger::Ledger;
 use super::machine::Machine;
 use super::rig::Rig;
-use super::shim::{MEMBERS, Switch};
 use crate::network::{Id, Network};
+use crate::shim::{MEMBERS, Switch};
 
 /// The members with which every trial starts.
 pub(super) const NODES: [Id; 3] = [1, 2, 3];

@@ -15,7 +15,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::accidents::ledger::{KEPT, value_of};
-use crate::accidents::{rig::Rig, shim::Switches, tmpfs::Tmpfs};
+use crate::accidents::{rig::Rig, tmpfs::Tmpfs};
+use crate::shim::Switches;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 const DISK_BYTES: u64 = 3 << 30;
@@ -189,7 +190,7 @@ impl<'a> World<'a> {
     fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         self.switches.preload(command.env_clear(), &self.rig.shim, &self.directory.join("disk"));
-        command.env("ACCIDENTS_NAMES", &self.directory);
+        command.env("CHAOS_NAMES", &self.directory);
         command
     }
 

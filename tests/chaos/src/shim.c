@@ -17,7 +17,7 @@
 #include <time.h>
 #include <unistd.h>
 
-// The words of the file that ACCIDENTS_SWITCHES names, in the order of `Switch` in `shim.rs`.
+// The words of the file that CHAOS_SWITCHES names, in the order of `Switch` in `shim.rs`.
 enum { LOADED, READ_ERRORS, READ_ONLY, OVER_QUOTA, STALLED, STALLED_DATA, DATA_ERRORS, CLOCK_OFFSET_S, FIRST_ADDRESS, SWITCHES };
 
 static int64_t all_off[SWITCHES];
@@ -31,9 +31,9 @@ static const char *disk, *address;
     if (!next) next = dlsym(RTLD_NEXT, #name)
 
 __attribute__((constructor)) static void map_switches(void) {
-    const char *path = getenv("ACCIDENTS_SWITCHES");
-    disk = getenv("ACCIDENTS_DISK");
-    address = getenv("ACCIDENTS_ADDRESS");
+    const char *path = getenv("CHAOS_SWITCHES");
+    disk = getenv("CHAOS_DISK");
+    address = getenv("CHAOS_ADDRESS");
     int file = path && disk ? open64(path, O_RDWR) : -1;
     if (file < 0) return;
     void *mapped = mmap(NULL, sizeof all_off, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
@@ -142,7 +142,7 @@ int connect(int file, __CONST_SOCKADDR_ARG to, socklen_t len) {
 int getaddrinfo(const char *name, const char *service, const struct addrinfo *hints, struct addrinfo **found) {
     NEXT(getaddrinfo);
     /* With --life, each host name is a symbolic link to its IP address. */
-    const char *names = getenv("ACCIDENTS_NAMES");
+    const char *names = getenv("CHAOS_NAMES");
     if (names && name && strstr(name, ".test")) {
         char link[4096], number[32] = {0};
         snprintf(link, sizeof link, "%s/%s", names, name);

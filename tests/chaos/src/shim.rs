@@ -9,16 +9,16 @@ use std::process::Command;
 const SOURCE: &str = include_str!("shim.c");
 const WORD_LEN: u64 = 8;
 /// The name that resolves to the addresses of all members.
-pub(super) const MEMBERS: &str = "members.test";
+pub(crate) const MEMBERS: &str = "members.test";
 
 /// A file that the library maps, so that a change takes effect at once.
-pub(super) struct Switches {
+pub(crate) struct Switches {
     path: PathBuf,
     file: File,
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Switch {
+pub(crate) enum Switch {
     /// Set by the library.
     Loaded,
     /// Reads fail with `EIO`.
@@ -40,29 +40,29 @@ pub(super) enum Switch {
 }
 
 impl Switches {
-    pub(super) fn create(path: PathBuf) -> io::Result<Self> {
+    pub(crate) fn create(path: PathBuf) -> io::Result<Self> {
         let file = File::options().read(true).write(true).create_new(true).open(&path)?;
         file.set_len((Switch::FirstAddress as u64 + 1) * WORD_LEN)?;
         Ok(Self { path, file })
     }
 
-    pub(super) fn set(&self, switch: Switch, value: i64) -> io::Result<()> {
+    pub(crate) fn set(&self, switch: Switch, value: i64) -> io::Result<()> {
         self.file.write_all_at(&value.to_ne_bytes(), switch as u64 * WORD_LEN)
     }
 
-    pub(super) fn is_on(&self, switch: Switch) -> bool {
+    pub(crate) fn is_on(&self, switch: Switch) -> bool {
         let mut word = [0; WORD_LEN as usize];
         self.file.read_exact_at(&mut word, switch as u64 * WORD_LEN).is_ok() && i64::from_ne_bytes(word) != 0
     }
 
     /// Subjects `command` to these switches. The disk faults apply to the files in `disk`.
-    pub(super) fn preload(&self, command: &mut Command, library: &Path, disk: &Path) {
-        command.env("LD_PRELOAD", library).env("ACCIDENTS_SWITCHES", &self.path).env("ACCIDENTS_DISK", disk.join(""));
+    pub(crate) fn preload(&self, command: &mut Command, library: &Path, disk: &Path) {
+        command.env("LD_PRELOAD", library).env("CHAOS_SWITCHES", &self.path).env("CHAOS_DISK", disk.join(""));
     }
 }
 
 /// Compiles the library into `directory`, and checks that `program` loads it.
-pub(super) fn build(directory: &Path, program: &Path) -> io::Result<PathBuf> {
+pub(crate) fn build(directory: &Path, program: &Path) -> io::Result<PathBuf> {
     let (source, library) = (directory.join("shim.c"), directory.join("shim.so"));
     fs::write(&source, SOURCE)?;
     let mut cc = Command::new("cc");
