@@ -325,6 +325,10 @@ async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Re
     if arguments.damage && arguments.only.is_empty() {
         damage::majority::check(&program, arguments.engine.first(), directory, report).await;
     }
+    // The other faults also work on a static binary.
+    if let Err(error) = shim::check(&program) {
+        eprintln!("warning: fsyncs and name lookups will not be delayed: {error}");
+    }
     let mut network = Network::new();
     let mut nodes = Nodes::new(arguments.nodes, &program, directory, Some(&mut network)).await?;
     if arguments.secure {
@@ -344,7 +348,6 @@ async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Re
     nodes.processes.use_seeds(arguments.upgrade_from.is_none() && !report.seed.is_multiple_of(5));
     nodes.engine = arguments.engine.first().cloned();
     nodes.memory_mib = arguments.memory_mib;
-    nodes.can_delay_fsyncs = arguments.degraded || arguments.damage;
     if arguments.degraded {
         // An empty node must stay empty until it is replaced.
         nodes.upkeep.push("repair.automatic=false".to_owned());

@@ -13,6 +13,7 @@ use tokio::task::AbortHandle;
 use crate::network::{Callers, Id, Network};
 use crate::node_logs::NodeLogs;
 use crate::security::{Caller, Certificates};
+use crate::shim::{Switch, Switches};
 
 /// Frequent snapshots and purges, so that replicas that were away need a snapshot.
 const SETTINGS: &[&str] = &[
@@ -46,8 +47,6 @@ pub(crate) fn engine_flags(engine: &str) -> Vec<String> {
 /// Loopback as a number, and as a name that every machine resolves.
 pub(crate) const LOOPBACK_IP: &str = "127.0.0.1";
 pub(crate) const LOOPBACK_NAME: &str = "localhost";
-/// Delays name lookups and fsyncs in the nodes; built with this program (`slow_calls.rs`).
-const PRELOAD: &str = "libslow_calls.so";
 
 pub(crate) struct Nodes {
     pub(crate) processes: LocalCluster,
@@ -67,16 +66,13 @@ pub(crate) struct Nodes {
     pub(crate) certificates: Option<Certificates>,
     /// Where each node serves the etcd API, if it does. No fault cuts clients off, so there is no proxy.
     etcd: BTreeMap<Id, String>,
-    preload: PathBuf,
-    /// Whether fsyncs can be delayed. Each one then reads a file first.
-    pub(crate) can_delay_fsyncs: bool,
+    switches: BTreeMap<Id, Switches>,
     /// The memory limit of each node, in MiB.
     pub(crate) memory_mib: Option<u64>,
     /// The storage engine, unless it is the default.
     pub(crate) engine: Option<String>,
     /// The version of the bank that each node runs from its next start on, if the program is `chaos-bank`.
     pub(crate) bank_versions: BTreeMap<Id, u32>,
-    directory: PathBuf,
     /// Highest resident memory of a node since this was last reset, in bytes.
     pub(crate) resident_max: u64,
 }
@@ -96,13 +92,12 @@ impl Nodes {
         directory: &Path,
         mut network: Option<&mut Network>,
     ) -> Result<Self, String> {
-        let preload = std::env::current_exe().map_err(|error| error.to_string())?.with_file_name(PRELOAD);
-        if !preload.exists() {
-            return Err(format!("{} does not exist; cargo build -p d-engine-chaos builds it", preload.display()));
-        }
         let mut processes = LocalCluster::new(directory, count as usize)?;
         let mut proxies = BTreeMap::new();
+        let mut switches = BTreeMap::new();
         for id in processes.ids() {
+            let created = Switches::create(directory.join(format!("switches-{id}")));
+            switches.insert(id, created.map_err(|error| format!("cannot create the switches of node {id}: {error}"))?);
             let Some(network) = network.as_deref_mut() else {
                 proxies.insert(id, Proxies { clients: processes.address(id).to_owned(), advertised: None });
                 continue;
@@ -114,12 +109,11 @@ impl Nodes {
             proxies.insert(id, Proxies { clients, advertised: Some(advertised) });
         }
         let programs = processes.ids().into_iter().map(|id| (id, program.to_owned())).collect();
-        let (settings, directory) = (SETTINGS.to_vec(), directory.to_owned());
         Ok(Self {
             processes,
             proxies,
             programs,
-            settings,
+            settings: SETTINGS.to_vec(),
             upkeep: UPKEEP.iter().map(|setting| (*setting).to_owned()).collect(),
             legacy: None,
             priorities: BTreeMap::new(),
@@ -127,12 +121,10 @@ impl Nodes {
             counts: Vec::new(),
             certificates: None,
             etcd: BTreeMap::new(),
-            preload,
-            can_delay_fsyncs: false,
+            switches,
             memory_mib: None,
             engine: None,
             bank_versions: BTreeMap::new(),
-            directory,
             resident_max: 0,
         })
     }
@@ -203,23 +195,14 @@ impl Nodes {
 
     /// Sets how long each name lookup of the nodes takes.
     pub(crate) fn delay_lookups(&self, delay: Duration) -> Result<(), String> {
-        fs::write(self.lookup_delay(), delay.as_millis().to_string())
-            .map_err(|error| format!("lookups cannot be delayed: {error}"))
-    }
-
-    fn lookup_delay(&self) -> PathBuf {
-        self.directory.join("lookup-ms")
+        let written = self.switches.values().try_for_each(|switches| switches.set_delay(Switch::LookupDelay, delay));
+        written.map_err(|error| format!("lookups cannot be delayed: {error}"))
     }
 
     /// Sets how long each fsync of these nodes takes, including those in progress.
     pub(crate) fn delay_fsyncs(&self, nodes: &[Id], delay: Duration) -> Result<(), String> {
-        let milliseconds = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX).to_string();
-        let written = nodes.iter().try_for_each(|id| fs::write(self.fsync_delay(*id), &milliseconds));
+        let written = nodes.iter().try_for_each(|id| self.switches[id].set_delay(Switch::FsyncDelay, delay));
         written.map_err(|error| format!("fsyncs cannot be delayed: {error}"))
-    }
-
-    fn fsync_delay(&self, id: Id) -> PathBuf {
-        self.directory.join(format!("fsync-ms-{id}"))
     }
 
     /// Starts a node unless it runs. With `join` its directory is empty, and it waits until it is added to the cluster.
@@ -228,10 +211,7 @@ impl Nodes {
         if let Some(mib) = self.memory_mib {
             command = with_memory_limit(&command, mib);
         }
-        command.env("LD_PRELOAD", &self.preload).env("CHAOS_SLOW_NAMES", self.lookup_delay());
-        if self.can_delay_fsyncs {
-            command.env("CHAOS_SLOW_DISK", self.fsync_delay(id));
-        }
+        self.switches[&id].preload(&mut command, &self.processes.data(id));
         command.args(["--log", "info"]).args(self.settings.iter().flat_map(|setting| ["--set", setting]));
         if !self.is_legacy(id) {
             let priority = self.priorities.get(&id).map(|priority| format!("raft.leader_priority={priority}"));

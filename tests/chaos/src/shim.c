@@ -18,7 +18,13 @@
 #include <unistd.h>
 
 // The words of the file that CHAOS_SWITCHES names, in the order of `Switch` in `shim.rs`.
-enum { LOADED, READ_ERRORS, READ_ONLY, OVER_QUOTA, STALLED, STALLED_DATA, DATA_ERRORS, CLOCK_OFFSET_S, FIRST_ADDRESS, SWITCHES };
+enum {
+    LOADED, READ_ERRORS, READ_ONLY, OVER_QUOTA, STALLED, STALLED_DATA, DATA_ERRORS, FSYNC_DELAY_MS, LOOKUP_DELAY_MS, CLOCK_OFFSET_S,
+    FIRST_ADDRESS, SWITCHES
+};
+
+// How soon a delay in progress notices that its switch has changed.
+#define POLL_INTERVAL_MS 20
 
 static int64_t all_off[SWITCHES];
 static volatile int64_t *switches = all_off;
@@ -43,6 +49,23 @@ __attribute__((constructor)) static void map_switches(void) {
     switches[LOADED] = 1;
     // One process carries the traffic of all clusters. If their nodes starved it, every link would exceed the election timeout.
     if (address) setpriority(PRIO_PROCESS, 0, getpriority(PRIO_PROCESS, getppid()) + 5);
+}
+
+static int64_t monotonic_ns(void) {
+    struct timespec now;
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    return now.tv_sec * INT64_C(1000000000) + now.tv_nsec;
+}
+
+// Blocks for the number of milliseconds in this switch.
+static void delay(int which) {
+    if (!switches[which]) return;
+    int64_t began_ns = monotonic_ns();
+    for (;;) {
+        int64_t left_ms = switches[which] - (monotonic_ns() - began_ns) / 1000000;
+        if (left_ms <= 0) return;
+        usleep(1000 * (left_ms < POLL_INTERVAL_MS ? left_ms : POLL_INTERVAL_MS));
+    }
 }
 
 static int is_below_disk(const char *path) { return strncmp(path, disk, strlen(disk)) == 0; }
@@ -92,6 +115,11 @@ static int write_fails(int file, const char *path) {
     return error != 0;
 }
 
+static int fsync_fails(int file) {
+    delay(FSYNC_DELAY_MS);
+    return write_fails(file, NULL);
+}
+
 #define FAILS_IF(condition, type, name, parameters, arguments) \
     type name parameters { \
         NEXT(name); \
@@ -106,8 +134,8 @@ FAILS_IF(write_fails(file, NULL), ssize_t, writev, (int file, const struct iovec
 FAILS_IF(write_fails(file, NULL), ssize_t, pwrite, (int file, const void *from, size_t len, off_t at), (file, from, len, at))
 FAILS_IF(write_fails(file, NULL), ssize_t, pwrite64, (int file, const void *from, size_t len, off64_t at), (file, from, len, at))
 FAILS_IF(write_fails(file, NULL), int, ftruncate64, (int file, off64_t len), (file, len))
-FAILS_IF(write_fails(file, NULL), int, fsync, (int file), (file))
-FAILS_IF(write_fails(file, NULL), int, fdatasync, (int file), (file))
+FAILS_IF(fsync_fails(file), int, fsync, (int file), (file))
+FAILS_IF(fsync_fails(file), int, fdatasync, (int file), (file))
 FAILS_IF(write_fails(-1, to), int, rename, (const char *from, const char *to), (from, to))
 FAILS_IF(write_fails(-1, path), int, unlink, (const char *path), (path))
 FAILS_IF(access(path, F_OK) && write_fails(-1, path), int, mkdir, (const char *path, mode_t mode), (path, mode))
@@ -141,6 +169,7 @@ int connect(int file, __CONST_SOCKADDR_ARG to, socklen_t len) {
 // `members.test` has the address of machine FIRST_ADDRESS, followed by those of machines 1 to 3.
 int getaddrinfo(const char *name, const char *service, const struct addrinfo *hints, struct addrinfo **found) {
     NEXT(getaddrinfo);
+    delay(LOOKUP_DELAY_MS);
     /* With --life, each host name is a symbolic link to its IP address. */
     const char *names = getenv("CHAOS_NAMES");
     if (names && name && strstr(name, ".test")) {

@@ -103,7 +103,7 @@ impl Machine {
         if let Some(mib) = self.memory_mib {
             command = with_memory_limit(&command, mib);
         }
-        self.switches.preload(command.env_clear(), &rig.shim, &self.disk());
+        self.switches.preload(command.env_clear(), &self.disk());
         command.env("CHAOS_ADDRESS", network::machine_address(self.number).to_string());
         command
     }

@@ -12,7 +12,6 @@ use crate::shim;
 pub(super) struct Rig {
     /// The binary under test.
     pub(super) program: PathBuf,
-    pub(super) shim: PathBuf,
     /// Whether the binary knows `node.identity_file`. The nodes then set it, as those of the Debian package do.
     pub(super) has_identity_file: bool,
     /// Whether the nodes run a continuous backup, which is then checked too.
@@ -28,9 +27,9 @@ impl Rig {
     pub(super) fn new(program: &Path, directory: &Path, guard: Duration, backs_up: bool) -> io::Result<Self> {
         // The shim compares paths with those in /proc, which are canonical.
         let (program, directory) = (std::path::absolute(program)?, directory.canonicalize()?);
-        let shim = shim::build(&directory, &program)?;
+        shim::check(&program)?;
         let keys = Command::new(&program).args(["config", "reference"]).env_clear().output()?;
         let has_identity_file = String::from_utf8_lossy(&keys.stdout).contains("`identity_file`");
-        Ok(Self { program, shim, has_identity_file, backs_up, guard, runtime: Handle::current(), directory })
+        Ok(Self { program, has_identity_file, backs_up, guard, runtime: Handle::current(), directory })
     }
 }

@@ -269,7 +269,7 @@ impl<'a> Site<'a> {
         let mut command = Command::new(&self.rig.program);
         command.args(arguments).args(["--endpoints", endpoints]).stdin(Stdio::null());
         command.env_clear().env("D_ENGINE_TOKEN", self.admin.reveal());
-        self.machines[&1].switches.preload(&mut command, &self.rig.shim, &self.directory.join("client"));
+        self.machines[&1].switches.preload(&mut command, &self.directory.join("client"));
         let output = command.output()?;
         Ok((output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()))
     }

@@ -189,7 +189,7 @@ impl<'a> World<'a> {
 
     fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
-        self.switches.preload(command.env_clear(), &self.rig.shim, &self.directory.join("disk"));
+        self.switches.preload(command.env_clear(), &self.directory.join("disk"));
         command.env("CHAOS_NAMES", &self.directory);
         command
     }
