@@ -3,11 +3,12 @@
 use std::fs::{self, File};
 use std::io::{self, BufRead as _};
 use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, ExitStatus};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use d_engine_core::directory::copy_dir;
 use d_engine_harness::processes::{Lifetime, Process};
 
 use super::rig::Rig;
@@ -212,7 +213,7 @@ impl Machine {
     pub(super) fn copy_from(&mut self, original: &Self) -> io::Result<()> {
         (self.node, self.flags) = (original.node, original.flags.clone());
         unless_missing(fs::copy(original.identity_file(), self.identity_file()).map(drop))?;
-        copy_directory(&original.data(), &self.data())
+        copy_dir(&original.data(), &self.data())
     }
 
     /// Gives a machine that has not started yet a disk that can be filled.
@@ -253,18 +254,6 @@ impl Machine {
 fn writable_span(line: &str) -> Option<(u64, u64)> {
     let (start, end) = line.split_once(" rw-p ")?.0.split_once('-')?;
     Some((u64::from_str_radix(start, 16).ok()?, u64::from_str_radix(end, 16).ok()?))
-}
-
-fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        match entry.file_type()?.is_dir() {
-            true => copy_directory(&entry.path(), &to.join(entry.file_name()))?,
-            false => fs::copy(entry.path(), to.join(entry.file_name())).map(drop)?,
-        }
-    }
-    Ok(())
 }
 
 fn unless_missing(result: io::Result<()>) -> io::Result<()> {
