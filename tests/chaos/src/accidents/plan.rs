@@ -95,7 +95,12 @@ impl Place {
 }
 
 pub(super) fn sample() -> Vec<Trial> {
-    SAMPLE.iter().map(|name| name.parse().expect("a test parses the sample")).collect()
+    let mut trials: Vec<Trial> = SAMPLE.iter().map(|name| name.parse().expect("a test parses the sample")).collect();
+    // The default engine's store does not stop. `--engine` overrides this.
+    for trial in trials.iter_mut().filter(|trial| trial.any(|accident| accident.name == "stopped-store")) {
+        trial.engine = Some("redb".to_owned());
+    }
+    trials
 }
 
 /// Every accident in every place.

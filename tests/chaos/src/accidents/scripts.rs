@@ -285,9 +285,8 @@ pub(super) fn damage_state(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
 pub(super) fn stop_stores(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
     for &node in nodes {
         site.machine(node).switches.set(Switch::DataErrors, 1)?;
-        // The file engine applies entries in memory, so it need not stop.
+        // The file engine applies entries in memory, and does not write its store after a snapshot.
         if !site.machine(node).flags.iter().any(|flag| flag.starts_with("--engine=") && flag != "--engine=file") {
-            site.make_snapshot(node);
             continue;
         }
         site.attempt("the reopening of a store", |site| {
