@@ -210,8 +210,6 @@ pub(super) const ACCIDENTS: &[Accident] = &[
         name: "stopped-store",
         begin: All(scripts::stop_stores),
         end: Each(|machine| machine.switches.set(Switch::DataErrors, 0)),
-        // Another accident may restart the process, whose first start does not wait for the store.
-        may_exit: true,
         ..PLAIN
     },
     Accident {

@@ -283,6 +283,10 @@ pub(super) fn damage_state(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
 
 /// Fails the writes of the key-value stores, until each node has tried to reopen its store.
 pub(super) fn stop_stores(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
+    // The other accident may restart the process, whose first start does not wait for the store.
+    if site.circumstances.is_pair {
+        site.circumstances.may_exit.extend(nodes);
+    }
     for &node in nodes {
         site.machine(node).switches.set(Switch::DataErrors, 1)?;
         // The file engine applies entries in memory, and does not write its store after a snapshot.
