@@ -11,8 +11,7 @@ use d_engine_core::command::{
     APP_EVENTS_KEPT, AppError, AppStatus, KeySpan, KvDelete, KvOp, KvPut, KvRange, KvTxn, SessionHeader, Stamp,
 };
 use d_engine_core::{
-    Direction, Entry, EntryKind, Error, KeyRange, KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, KvStore, Result,
-    StateMachine, WriteBatch,
+    Direction, Entry, EntryKind, Error, KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, Result, StateMachine,
 };
 use d_engine_kv::KvStateMachine;
 use d_engine_kv::app::{Context, Failure, Handler, View};
@@ -20,6 +19,7 @@ use d_engine_mem::MemKvStore;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
+use crate::support::hooked::{HookedStore, StoreHooks};
 use crate::support::{
     self, apply, ask, cas, delete, digest, entries, machine, outcomes, outcomes_of, put, snapshot, value,
 };
@@ -340,38 +340,23 @@ fn a_build_without_the_active_version_stops_and_loses_nothing() {
 }
 
 /// Reads of rows succeed (0), fail (1) or panic (2).
-struct Faulty(MemKvStore, Arc<AtomicU8>);
+struct Faulty(Arc<AtomicU8>);
 
-impl KvStore for Faulty {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        match self.1.load(Ordering::Relaxed) {
+impl StoreHooks for Faulty {
+    fn before_get(&self, key: &[u8]) -> Result<()> {
+        match self.0.load(Ordering::Relaxed) {
             1 if key.ends_with(b"/a") => Err(Error::backend("the disk failed")),
             2 if key.ends_with(b"/a") => std::panic::resume_unwind(Box::new(())),
-            _ => self.0.get(key),
+            _ => Ok(()),
         }
-    }
-
-    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
-        self.0.scan(range, limit, direction)
-    }
-
-    fn write(&self, batch: WriteBatch) -> Result<()> {
-        self.0.write(batch)
-    }
-
-    fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
-        self.0.replace_all(sorted)
-    }
-
-    fn flush(&self) -> Result<()> {
-        Ok(())
     }
 }
 
 #[test]
 fn a_fault_of_the_store_fails_the_chunk_whatever_the_handler_returns() {
     let fault = Arc::new(AtomicU8::new(0));
-    let machine = with_script(KvStateMachine::new(Faulty(MemKvStore::new(), fault.clone())).unwrap(), 1);
+    let store = HookedStore::new(MemKvStore::new(), Faulty(fault.clone()));
+    let machine = with_script(KvStateMachine::new(store).unwrap(), 1);
     outcomes(&machine, 1, &[install(1), call("put a 1;at 5 t get a")]);
     for kind in [1, 2] {
         fault.store(kind, Ordering::Relaxed);

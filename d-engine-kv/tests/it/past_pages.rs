@@ -7,13 +7,14 @@ use std::time::Instant;
 use bytes::Bytes;
 use d_engine_core::command::{KeySpan, KvDelete, KvRange};
 use d_engine_core::{
-    Direction, KeyRange, KvAnswer, KvCommand, KvQuery, KvRecord, KvStore, KvView, Result, StateMachine, WriteBatch,
+    Direction, KeyRange, KvAnswer, KvCommand, KvQuery, KvRecord, KvStore, KvView, Result, StateMachine,
 };
 use d_engine_kv::KvStateMachine;
 use d_engine_mem::MemKvStore;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
+use crate::support::hooked::{HookedStore, StoreHooks};
 use crate::support::{delete, machine, machine_without_views, outcomes, put};
 
 const ON: KvCommand = KvCommand::HistoryLimit { keep_ms: Some(0) };
@@ -98,7 +99,7 @@ fn fill(machine: &KvStateMachine, keys: usize, versions: usize, changed: usize) 
 fn a_past_page_reads_at_most_three_times_as_much_as_a_present_one() {
     for (versions, changed) in [(1, 1), (1, 1_000), (4, 10)] {
         let pairs = Arc::new(AtomicUsize::new(0));
-        let machine = KvStateMachine::new(Counting(MemKvStore::new(), pairs.clone())).unwrap();
+        let machine = KvStateMachine::new(HookedStore::new(MemKvStore::new(), Counting(pairs.clone()))).unwrap();
         let revision = fill(&machine, 5_000, versions, changed);
         for reverse in [false, true] {
             let cost = |revision| {
@@ -115,7 +116,7 @@ fn a_past_page_reads_at_most_three_times_as_much_as_a_present_one() {
 #[test]
 fn a_list_during_writes_does_not_read_earlier_versions() {
     let pairs = Arc::new(AtomicUsize::new(0));
-    let machine = KvStateMachine::new(Counting(MemKvStore::new(), pairs.clone())).unwrap();
+    let machine = KvStateMachine::new(HookedStore::new(MemKvStore::new(), Counting(pairs.clone()))).unwrap();
     let revision = fill(&machine, 2_000, 8, 1);
     let expected = list(&machine, query(KeySpan::ALL, revision + 1, 100, false), usize::MAX);
     let present = pairs.swap(0, Ordering::Relaxed);
@@ -155,36 +156,18 @@ fn performance_of_past_pages() {
     assert!(ratio_max <= allowed, "a past page takes up to {ratio_max:.1} times as long");
 }
 
-/// Counts the pairs that are read through its views.
-struct Counting<T>(T, Arc<AtomicUsize>);
+/// Counts the pairs that are read through a store's views.
+struct Counting(Arc<AtomicUsize>);
 
-impl KvStore for Counting<MemKvStore> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.0.get(key)
-    }
-
-    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
-        self.0.scan(range, limit, direction)
-    }
-
-    fn write(&self, batch: WriteBatch) -> Result<()> {
-        self.0.write(batch)
-    }
-
-    fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
-        self.0.replace_all(sorted)
-    }
-
-    fn flush(&self) -> Result<()> {
-        self.0.flush()
-    }
-
-    fn with_view(&self, f: &mut dyn FnMut(&dyn KvView) -> Result<()>) -> Result<bool> {
-        self.0.with_view(&mut |view| f(&Counting(view, self.1.clone())))
+impl StoreHooks for Counting {
+    fn with_view(&self, inner: &dyn KvStore, f: &mut dyn FnMut(&dyn KvView) -> Result<()>) -> Result<bool> {
+        inner.with_view(&mut |view| f(&CountingView(view, &self.0)))
     }
 }
 
-impl KvView for Counting<&dyn KvView> {
+struct CountingView<'a>(&'a dyn KvView, &'a AtomicUsize);
+
+impl KvView for CountingView<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         self.1.fetch_add(1, Ordering::Relaxed);
         self.0.get(key)

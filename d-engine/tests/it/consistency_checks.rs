@@ -10,11 +10,12 @@ use d_engine::cluster::{CheckReport, CheckVerdict, Operation};
 use d_engine::file::FileStorageEngine;
 use d_engine::mem::MemKvStore;
 use d_engine::state_machine::{Bytes, InMemory, InMemoryState, Result, StateDigest};
-use d_engine::storage::{Direction, Error, KeyRange, KvStore, WriteBatch};
+use d_engine::storage::{Error, KvStore as _, WriteBatch};
 use d_engine::testing::Cluster;
 use d_engine::{Client, ClientOptions, KvStateMachine, Node, NodeConfig, StateMachine};
 use tokio::time::timeout;
 
+use crate::support::hooked::{HookedStore, StoreHooks};
 use crate::support::{
     OverTcp, WITHIN, builder, eventually, in_memory, make_leader, purge_beyond, ready, show_log, shut_down,
     stable_leader, until,
@@ -237,31 +238,15 @@ async fn without_a_digest_different_responses_raise_an_alarm_and_stop_nobody() {
     assert_all_run(&cluster);
 }
 
-/// A store without views, its node's id, and the id of the node whose scans fail.
-struct Rotting(MemKvStore, u64, Arc<AtomicU64>);
+/// The ID of a store's node, and the ID of the node whose scans fail.
+struct Rotting(u64, Arc<AtomicU64>);
 
-impl KvStore for Rotting {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.0.get(key)
-    }
-
-    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
-        match self.1 == self.2.load(Ordering::SeqCst) {
+impl StoreHooks for Rotting {
+    fn before_scan(&self) -> Result<()> {
+        match self.0 == self.1.load(Ordering::SeqCst) {
             true => Err(Error::corrupt("table 7: checksum mismatch")),
-            false => self.0.scan(range, limit, direction),
+            false => Ok(()),
         }
-    }
-
-    fn write(&self, batch: WriteBatch) -> Result<()> {
-        self.0.write(batch)
-    }
-
-    fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
-        self.0.replace_all(sorted)
-    }
-
-    fn flush(&self) -> Result<()> {
-        Ok(())
     }
 }
 
@@ -269,8 +254,10 @@ impl KvStore for Rotting {
 async fn a_state_that_cannot_be_read_is_reported_as_damage() {
     let unreadable = Arc::new(AtomicU64::new(0));
     let shared = Arc::clone(&unreadable);
-    let cluster =
-        cluster_of(move |id| KvStateMachine::new(Rotting(MemKvStore::new(), id, shared.clone())).unwrap()).await;
+    let cluster = cluster_of(move |id| {
+        KvStateMachine::new(HookedStore::new(MemKvStore::new(), Rotting(id, shared.clone()))).unwrap()
+    })
+    .await;
     let node = cluster.node(1).unwrap();
     eventually(|| node.put("key", "value")).await;
     assert_eq!(verify(&node).await, (Equal, vec![], vec![]));

@@ -5,53 +5,28 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 
-use bytes::Bytes;
 use d_engine::file::{FileKvStore, FileStorageEngine};
 use d_engine::key_value::Delete;
 use d_engine::testing::Cluster;
 use d_engine::{KvStateMachine, NodeConfig, Result};
-use d_engine_core::{Direction, KeyRange, KvStore, WriteBatch};
+use d_engine_core::KvStore;
 use futures_util::FutureExt as _;
 
+use crate::support::hooked::{HookedStore, SortedPairs, StoreHooks};
 use crate::support::{WITHIN, eventually, on_files, purge_beyond, ready, stable_leader, until};
 
-/// Claims to be large, and pauses a replacement in place until the test lets it continue.
-struct Paused {
-    store: FileKvStore,
-    pause: Arc<Pause>,
-}
-
+/// Makes a store claim to be large, and pauses a replacement in place until the test lets it continue.
 struct Pause {
     is_reached: AtomicBool,
     resume: Mutex<mpsc::Receiver<()>>,
 }
 
-impl KvStore for Paused {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.store.get(key)
-    }
-
-    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
-        self.store.scan(range, limit, direction)
-    }
-
-    fn write(&self, batch: WriteBatch) -> Result<()> {
-        self.store.write(batch)
-    }
-
-    fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
-        self.store.replace_all(sorted)
-    }
-
-    fn replace_all_in_place(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
-        self.pause.is_reached.store(true, Ordering::SeqCst);
+impl StoreHooks for Arc<Pause> {
+    fn replace_all_in_place(&self, inner: &dyn KvStore, sorted: &mut SortedPairs<'_>) -> Result<()> {
+        self.is_reached.store(true, Ordering::SeqCst);
         // Ends when the sender is dropped.
-        let _ = self.pause.resume.lock().unwrap().recv();
-        self.store.replace_all_in_place(sorted)
-    }
-
-    fn flush(&self) -> Result<()> {
-        self.store.flush()
+        let _ = self.resume.lock().unwrap().recv();
+        inner.replace_all_in_place(sorted)
     }
 
     fn memory_bytes(&self) -> Option<u64> {
@@ -70,7 +45,7 @@ async fn a_local_read_waits_for_an_installation_without_blocking_its_thread() {
         stable_leader(config)
     };
     let cluster = Cluster::builder(3).configure(configure).stores(move |node, dir| {
-        let store = Paused { store: FileKvStore::open(dir.join("kv"))?, pause: Arc::clone(&shared) };
+        let store = HookedStore::new(FileKvStore::open(dir.join("kv"))?, Arc::clone(&shared));
         let log = FileStorageEngine::open(dir.join("log"))?;
         Ok(node.storage_engine(Arc::new(log)).state_machine(Arc::new(KvStateMachine::new(store)?)))
     });

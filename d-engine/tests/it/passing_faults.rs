@@ -8,13 +8,12 @@ use std::sync::{Arc, Mutex};
 use d_engine::cluster::CheckVerdict::NoMajority;
 use d_engine::file::{FileKvStore, FileStorageEngine};
 use d_engine::mem::MemKvStore;
-use d_engine::state_machine::{Bytes, Result};
-use d_engine::storage::{
-    Direction, Error, HardState, KeyRange, KvStore, MetaStore, Scrubber, StorageEngine as _, WriteBatch,
-};
+use d_engine::state_machine::Result;
+use d_engine::storage::{Error, HardState, KvStore as _, MetaStore, StorageEngine as _, WriteBatch};
 use d_engine::{KvStateMachine, LocalRouter, Node, NodeBuilder, NodeConfig, StartupError};
 
 use crate::support::faulty::{Fault, FaultyEngine, Step};
+use crate::support::hooked::{HookedStore, StoreHooks};
 use crate::support::{builder, eventually, founder_in_process, ready, shut_down, until};
 
 /// More failures than a test has time for.
@@ -77,32 +76,13 @@ impl MetaStore for Meta {
     }
 }
 
-struct Data(MemKvStore, Arc<Disk>);
-
-impl KvStore for Data {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.0.get(key)
+impl StoreHooks for Arc<Disk> {
+    fn before_scan(&self) -> Result<()> {
+        self.scans.read()
     }
 
-    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
-        self.1.scans.read().and_then(|()| self.0.scan(range, limit, direction))
-    }
-
-    fn write(&self, batch: WriteBatch) -> Result<()> {
-        self.0.write(batch)
-    }
-
-    fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
-        self.0.replace_all(sorted)
-    }
-
-    fn flush(&self) -> Result<()> {
-        Ok(())
-    }
-
-    fn scrub(&self, _: &mut dyn Scrubber) -> Result<()> {
-        self.1.scrubs.read()?;
-        if self.1.is_cached.load(SeqCst) { Ok(()) } else { self.1.scans.read() }
+    fn scrub(&self) -> Option<Result<()>> {
+        Some(self.scrubs.read().and_then(|()| if self.is_cached.load(SeqCst) { Ok(()) } else { self.scans.read() }))
     }
 }
 
@@ -117,7 +97,7 @@ fn on_disk(config: NodeConfig, scrub_interval_ms: u64, disk: &Arc<Disk>) -> Node
 fn machine(disk: &Arc<Disk>) -> Result<KvStateMachine> {
     let store = MemKvStore::new();
     *disk.state.lock().unwrap() = store.clone();
-    KvStateMachine::new(Data(store, Arc::clone(disk)))
+    KvStateMachine::new(HookedStore::new(store, Arc::clone(disk)))
 }
 
 async fn three(root: &Path, scrub_interval_ms: u64) -> (Vec<Node>, [Arc<Disk>; 3]) {

@@ -14,6 +14,7 @@ use d_engine::storage::{
 use d_engine::{ClientError, Delete, Handler, KvCommand, KvStateMachine, NodeConfig, Put, Range, Reason, Txn};
 use d_engine_core::command::{AccessRights, KeySpan};
 
+use crate::support::hooked::{HookedStore, SortedPairs, StoreHooks};
 use crate::support::{
     OverTcp, builder, client_of, digests_are_equal, eventually, make_leader, purge_beyond, ready, shut_down, until,
     until_voter,
@@ -22,12 +23,10 @@ use crate::support::{
 const LIMITS: StoreLimits = StoreLimits::LOWEST;
 
 /// Panics on a pair that exceeds its limits, as some databases do.
-struct Small(Box<dyn KvStore>);
+struct Small;
 
-impl Default for Small {
-    fn default() -> Self {
-        Self(Box::new(MemKvStore::new()))
-    }
+fn small_store() -> HookedStore<Small> {
+    HookedStore::new(MemKvStore::new(), Small)
 }
 
 fn assert_fits(key: &[u8], value: &[u8]) {
@@ -35,34 +34,22 @@ fn assert_fits(key: &[u8], value: &[u8]) {
     assert!(key <= LIMITS.key_bytes() && value <= LIMITS.value_bytes(), "a key of {key} bytes, and a value of {value}");
 }
 
-impl KvStore for Small {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.0.get(key)
-    }
-
-    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
-        self.0.scan(range, limit, direction)
-    }
-
-    fn write(&self, batch: WriteBatch) -> Result<()> {
+impl StoreHooks for Small {
+    fn before_write(&self, batch: &WriteBatch) -> Result<()> {
         for op in &batch.ops {
             if let WriteOp::Put(key, value) = op {
                 assert_fits(key, value);
             }
         }
-        self.0.write(batch)
+        Ok(())
     }
 
-    fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
-        self.0.replace_all(&mut sorted.inspect(|pair| pair.iter().for_each(|(key, value)| assert_fits(key, value))))
+    fn replace_all(&self, inner: &dyn KvStore, sorted: &mut SortedPairs<'_>) -> Result<()> {
+        inner.replace_all(&mut sorted.inspect(|pair| pair.iter().for_each(|(key, value)| assert_fits(key, value))))
     }
 
-    fn flush(&self) -> Result<()> {
-        self.0.flush()
-    }
-
-    fn with_view(&self, f: &mut dyn FnMut(&dyn KvView) -> Result<()>) -> Result<bool> {
-        self.0.with_view(f)
+    fn with_view(&self, inner: &dyn KvStore, f: &mut dyn FnMut(&dyn KvView) -> Result<()>) -> Result<bool> {
+        inner.with_view(f)
     }
 
     fn store_limits(&self) -> StoreLimits {
@@ -73,15 +60,15 @@ impl KvStore for Small {
 impl Backend for Small {
     const NAME: &'static str = "small";
     const IS_VOLATILE: bool = true;
-    type Log = KvStorageEngine<Self>;
-    type Data = Self;
+    type Log = KvStorageEngine<HookedStore<Self>>;
+    type Data = HookedStore<Self>;
 
     fn open_log(_: &Path, _: &BackendOptions) -> Result<Self::Log> {
-        KvStorageEngine::new(Self::default())
+        KvStorageEngine::new(small_store())
     }
 
-    fn open_data(_: &Path, _: &BackendOptions) -> Result<Self> {
-        Ok(Self::default())
+    fn open_data(_: &Path, _: &BackendOptions) -> Result<Self::Data> {
+        Ok(small_store())
     }
 }
 
@@ -100,7 +87,7 @@ async fn rejection<T, F: Future<Output = Result<T, ClientError>>>(write: impl Fn
 async fn the_key_limit_of_a_follower_applies_until_it_is_removed() {
     let cluster = OverTcp::new(3);
     let start = async |id| builder(cluster.founder(id)).start().await.unwrap();
-    let small = builder(cluster.founder(3)).open_state_machine(|_| KvStateMachine::new(Small::default()));
+    let small = builder(cluster.founder(3)).open_state_machine(|_| KvStateMachine::new(small_store()));
     let (one, two, small) = tokio::join!(start(1), start(2), async { small.start().await.unwrap() });
     eventually(|| small.propose(KvCommand::HistoryLimit { keep_ms: Some(0) }.encode())).await;
     make_leader(&one, 1).await;
@@ -175,7 +162,7 @@ async fn the_key_limit_of_a_follower_applies_to_the_rows_of_an_application() {
     let with_app = |machine: KvStateMachine| machine.with_handler(Arc::new(Padding { runs_on_leader: true }));
     let one = builder(cluster.founder(1)).extend_machine(move |machine| Ok(with_app(machine)));
     let small =
-        builder(cluster.founder(2)).open_state_machine(move |_| KvStateMachine::new(Small::default()).map(with_app));
+        builder(cluster.founder(2)).open_state_machine(move |_| KvStateMachine::new(small_store()).map(with_app));
     let (one, small) = tokio::try_join!(one.start(), small.start()).unwrap();
     make_leader(&one, 1).await;
 
@@ -193,7 +180,7 @@ async fn a_member_keeps_pairs_that_the_leader_cannot_reject_through_snapshots_an
     let data = |id| cluster.directory(id).join("kv");
     let start_small = async |id| {
         let data = data(id);
-        let open = move || KvStateMachine::new(Small(Box::new(FileKvStore::open(&data)?))).map(with_app);
+        let open = move || KvStateMachine::new(HookedStore::new(FileKvStore::open(&data)?, Small)).map(with_app);
         builder(cluster.config(id).join(cluster.address(1))).open_state_machine(move |_| open()).start().await.unwrap()
     };
     let mut config = cluster.config(1);

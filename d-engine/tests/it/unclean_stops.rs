@@ -7,10 +7,11 @@ use d_engine::file::{FileKvStore, FileStorageEngine, Files};
 use d_engine::recovery::is_sealed;
 use d_engine::sled::{Sled, SledKvStore, SledStorageEngine};
 use d_engine::storage::directory::copy_dir;
-use d_engine::storage::{BackendOptions, Bytes, Direction, KeyRange, Result, WriteBatch};
-use d_engine::{Backend, Error, KvStore, Node, NodeBuilder, NodeConfig, StartupError};
+use d_engine::storage::{BackendOptions, Direction, KeyRange, Result, WriteBatch};
+use d_engine::{Backend, Error, KvStore as _, Node, NodeBuilder, NodeConfig, StartupError};
 use tempfile::TempDir;
 
+use crate::support::hooked::{HookedStore, StoreHooks};
 use crate::support::{builder, ready, until};
 
 const KEYS: usize = 8;
@@ -99,44 +100,32 @@ impl Backend for TrustedSled {
 }
 
 /// A store that loses `key 1` if its directory has a file named `crashed`, and that fails to write the key `fail`.
-struct Weak<const REBUILDS: bool>(FileKvStore);
+struct Weak<const REBUILDS: bool>;
 
 impl<const REBUILDS: bool> Backend for Weak<REBUILDS> {
     const NAME: &'static str = "weak";
     const REBUILDS_DATA_AFTER_CRASH: bool = REBUILDS;
     type Log = FileStorageEngine;
-    type Data = Self;
+    type Data = HookedStore<Self>;
 
     fn open_log(dir: &Path, options: &BackendOptions) -> Result<Self::Log> {
         Files::open_log(dir, options)
     }
-    fn open_data(dir: &Path, _: &BackendOptions) -> Result<Self> {
+    fn open_data(dir: &Path, _: &BackendOptions) -> Result<Self::Data> {
         let store = FileKvStore::open(dir)?;
         if dir.join("crashed").exists() {
             let pairs = store.scan(KeyRange::ALL, usize::MAX, Direction::Forward)?;
             store.replace_all(&mut pairs.into_iter().filter(|(key, _)| !key.ends_with(b"key 1")).map(Ok))?;
         }
-        Ok(Self(store))
+        Ok(HookedStore::new(store, Self))
     }
 }
 
-impl<const REBUILDS: bool> KvStore for Weak<REBUILDS> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.0.get(key)
-    }
-    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
-        self.0.scan(range, limit, direction)
-    }
-    fn write(&self, batch: WriteBatch) -> Result<()> {
+impl<const REBUILDS: bool> StoreHooks for Weak<REBUILDS> {
+    fn before_write(&self, batch: &WriteBatch) -> Result<()> {
         let fails =
             batch.ops.iter().any(|op| matches!(op, d_engine::storage::WriteOp::Put(key, _) if key.ends_with(b"fail")));
-        if fails { Err(Error::backend("planted")) } else { self.0.write(batch) }
-    }
-    fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
-        self.0.replace_all(sorted)
-    }
-    fn flush(&self) -> Result<()> {
-        self.0.flush()
+        if fails { Err(Error::backend("planted")) } else { Ok(()) }
     }
 }
 

@@ -1,5 +1,8 @@
 //! Compares a wrapped store that has the lowest limits with a store that has none.
 
+#[path = "../../../tests/it/support/hooked.rs"]
+mod hooked;
+
 use std::ops::Bound;
 use std::sync::LazyLock;
 
@@ -10,44 +13,28 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::*;
+use hooked::{HookedStore, SortedPairs, StoreHooks};
 
 const LIMITS: StoreLimits = StoreLimits::LOWEST;
 static LARGE: LazyLock<Bytes> = LazyLock::new(|| Vec::from_iter(0..251).repeat(21_000).into());
 
 struct Small {
-    pairs: Arc<MemKvStore>,
     has_views: bool,
 }
 
 fn open(pairs: &Arc<MemKvStore>, has_views: bool) -> Arc<dyn KvStore> {
-    OverflowStore::wrap(Arc::new(Small { pairs: Arc::clone(pairs), has_views })).unwrap()
+    OverflowStore::wrap(Arc::new(HookedStore::new(MemKvStore::clone(pairs), Small { has_views }))).unwrap()
 }
 
-impl KvStore for Small {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.pairs.get(key)
+impl StoreHooks for Small {
+    fn with_view(&self, inner: &dyn KvStore, f: &mut dyn FnMut(&dyn KvView) -> Result<()>) -> Result<bool> {
+        Ok(self.has_views && inner.with_view(f)?)
     }
 
-    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
-        self.pairs.scan(range, limit, direction)
-    }
-
-    fn with_view(&self, f: &mut dyn FnMut(&dyn KvView) -> Result<()>) -> Result<bool> {
-        Ok(self.has_views && self.pairs.with_view(f)?)
-    }
-
-    fn write(&self, batch: WriteBatch) -> Result<()> {
-        self.pairs.write(batch)
-    }
-
-    fn replace_all(&self, sorted: &mut Pairs<'_>) -> Result<()> {
+    fn replace_all(&self, inner: &dyn KvStore, sorted: &mut SortedPairs<'_>) -> Result<()> {
         let pairs: Vec<_> = sorted.collect::<Result<_>>()?;
         assert!(pairs.is_sorted_by(|(a, _), (b, _)| a < b));
-        self.pairs.replace_all(&mut pairs.into_iter().map(Ok))
-    }
-
-    fn flush(&self) -> Result<()> {
-        Ok(())
+        inner.replace_all(&mut pairs.into_iter().map(Ok))
     }
 
     fn store_limits(&self) -> StoreLimits {

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Barrier;
 
 use d_engine_core::command::{AppCaller, AppEdit, AppSubmission};
+use d_engine_core::{KeyRange, KvStore as _};
 use d_engine_kv::app::{Executor, Limits, Runtime, Task, Work};
 
 use super::*;

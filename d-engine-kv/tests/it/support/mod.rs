@@ -1,5 +1,6 @@
 //! Helpers for commands, calls and snapshots, and a store that records calls and injects failures.
 
+pub(crate) mod hooked;
 pub(crate) mod mailbox;
 pub(crate) mod model;
 
@@ -11,13 +12,15 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use d_engine_core::command::{KeySpan, KvRange};
 use d_engine_core::{
-    ApplyResult, Direction, Entry, EntryKind, Error, KeyRange, KvAnswer, KvCommand, KvOutcome, KvQuery, KvStore,
-    KvView, LogId, Membership, Result, SnapshotChecksum, SnapshotMetadata, StateDigest, StateMachine, WriteBatch,
+    ApplyResult, Entry, EntryKind, Error, KvAnswer, KvCommand, KvOutcome, KvQuery, KvStore, KvView, LogId, Membership,
+    Result, SnapshotChecksum, SnapshotMetadata, StateDigest, StateMachine, WriteBatch,
 };
 use d_engine_kv::{KvStateMachine, SNAPSHOT_FILE};
 use d_engine_mem::MemKvStore;
 use proptest::option;
 use proptest::prelude::*;
+
+use hooked::{HookedStore, StoreHooks};
 
 fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
@@ -144,58 +147,49 @@ pub(crate) fn check_digest(machine: &KvStateMachine) -> StateDigest {
 }
 
 /// A store that keeps every batch it was given, and whose writes fail on demand. By default it has no views.
+pub(crate) type TestStore = HookedStore<Recorder>;
+
 #[derive(Clone, Default)]
-pub(crate) struct TestStore {
-    inner: MemKvStore,
+pub(crate) struct Recorder {
     has_views: bool,
     batches: Arc<Mutex<Vec<WriteBatch>>>,
     fails: Arc<AtomicBool>,
 }
 
-impl TestStore {
-    pub(crate) fn without_views(inner: MemKvStore) -> Self {
-        Self { inner, ..Self::default() }
-    }
-
-    pub(crate) fn with_views() -> Self {
-        Self { has_views: true, ..Self::default() }
-    }
-
-    pub(crate) fn batches(&self) -> Vec<WriteBatch> {
-        self.batches.lock().unwrap().clone()
-    }
-
-    pub(crate) fn fail(&self, fails: bool) {
-        self.fails.store(fails, Ordering::Relaxed);
+impl Default for TestStore {
+    fn default() -> Self {
+        Self::without_views(MemKvStore::new())
     }
 }
 
-impl KvStore for TestStore {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.inner.get(key)
+impl TestStore {
+    pub(crate) fn without_views(inner: MemKvStore) -> Self {
+        Self::new(inner, Recorder::default())
     }
 
-    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        self.inner.scan(range, limit, direction)
+    pub(crate) fn with_views() -> Self {
+        Self::new(MemKvStore::new(), Recorder { has_views: true, ..Recorder::default() })
     }
 
-    fn write(&self, batch: WriteBatch) -> Result<(), Error> {
+    pub(crate) fn batches(&self) -> Vec<WriteBatch> {
+        self.hooks.batches.lock().unwrap().clone()
+    }
+
+    pub(crate) fn fail(&self, fails: bool) {
+        self.hooks.fails.store(fails, Ordering::Relaxed);
+    }
+}
+
+impl StoreHooks for Recorder {
+    fn before_write(&self, batch: &WriteBatch) -> Result<()> {
         if self.fails.load(Ordering::Relaxed) {
             return Err(Error::NoSpace { doing: "writing a batch".into() });
         }
         self.batches.lock().unwrap().push(batch.clone());
-        self.inner.write(batch)
+        Ok(())
     }
 
-    fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>) -> Result<(), Error> {
-        self.inner.replace_all(sorted)
-    }
-
-    fn flush(&self) -> Result<(), Error> {
-        self.inner.flush()
-    }
-
-    fn with_view(&self, f: &mut dyn FnMut(&dyn KvView) -> Result<(), Error>) -> Result<bool, Error> {
-        if self.has_views { self.inner.with_view(f) } else { Ok(false) }
+    fn with_view(&self, inner: &dyn KvStore, f: &mut dyn FnMut(&dyn KvView) -> Result<()>) -> Result<bool> {
+        Ok(self.has_views && inner.with_view(f)?)
     }
 }

@@ -6,6 +6,8 @@
 pub mod adder;
 pub mod counter;
 pub mod faulty;
+#[path = "../../../../d-engine-kv/tests/it/support/hooked.rs"]
+pub mod hooked;
 
 use std::path::PathBuf;
 use std::sync::Arc;
