@@ -86,8 +86,13 @@ impl Site {
         config
     }
 
-    async fn start(&self, at: usize) -> Node {
-        ready(builder(self.config(at)).network(&self.networks[at])).await
+    /// Starts the three seeds, which do not wait for calls from an earlier cluster.
+    async fn bootstrap(&self) -> Vec<Node> {
+        join_all((0..3).map(|at| self.start(at, self.config(at).new_cluster()))).await
+    }
+
+    async fn start(&self, at: usize, config: NodeConfig) -> Node {
+        ready(builder(config).network(&self.networks[at])).await
     }
 
     fn pair(self: &Arc<Self>) -> (Box<dyn Stream>, Box<dyn Stream>) {
@@ -149,7 +154,7 @@ impl AsyncRead for Trickle {
 /// Bootstraps, forwards, watches, joins with a snapshot, and rejoins on the same `Network`. Checks a history for linearizability.
 async fn life_of_a_cluster(quirk: Quirk) {
     let site = Site::new(quirk);
-    let mut nodes = join_all((0..3).map(|at| site.start(at))).await;
+    let mut nodes = site.bootstrap().await;
     assert!(nodes.iter().all(|node| node.listen_address().is_none()));
     let dialer = Network::new(Tunnel(Arc::downgrade(&site), Remote::client()));
     let client = Client::over(&dialer, ADDRESSES[..3].to_vec(), ClientOptions::default().timeout(WITHIN)).unwrap();
@@ -175,14 +180,17 @@ async fn life_of_a_cluster(quirk: Quirk) {
     for node in &nodes {
         purge_beyond(node, 1).await;
     }
-    nodes.push(site.start(3).await);
+    // With `cluster.id`, the new node does not wait for calls either.
+    let mut joining = site.config(3);
+    joining.cluster.id = Some(format!("{:032x}", nodes[0].status().cluster));
+    nodes.push(site.start(3, joining).await);
     until_it_votes(&nodes[3]).await;
     assert!(nodes[3].status().snapshot.is_some());
 
     let id = nodes[0].id();
     shut_down([nodes.remove(0)]).await;
     fs::remove_dir_all(site.config(0).node.data_dir).unwrap();
-    nodes.push(site.start(0).await);
+    nodes.push(site.start(0, site.config(0)).await);
     until_it_votes(&nodes[3]).await;
     assert_eq!(nodes[3].id(), id);
     digests_are_equal(&nodes).await;
@@ -247,7 +255,7 @@ async fn a_node_joins_although_every_dial_takes_three_seconds() {
 async fn an_emptied_seed_waits_for_members_whose_streams_have_stalled() {
     let site = Site::new(Quirk::Stalls);
     let first = NodeConfig::for_dir(site.dir.path().join("0")).advertise(ADDRESSES[0]);
-    let first = ready(builder(first).network(&site.networks[0])).await;
+    let first = site.start(0, first.new_cluster()).await;
     let start = |at: usize| builder(site.config(at).seeds([ADDRESSES[0]])).network(&site.networks[at]);
     let began = Instant::now();
     let later = join_all([1, 2].map(|at| ready(start(at)))).await;
@@ -262,7 +270,7 @@ async fn an_emptied_seed_waits_for_members_whose_streams_have_stalled() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_repair_reaches_the_other_members_before_the_node_exists() {
     let site = Site::new(Quirk::None);
-    let mut nodes = join_all((0..3).map(|at| site.start(at))).await;
+    let mut nodes = site.bootstrap().await;
     eventually(|| nodes[0].put("k", "v")).await;
     shut_down(nodes.pop()).await;
     let config = site.config(2).network(&site.networks[2]);

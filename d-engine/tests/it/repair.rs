@@ -474,13 +474,14 @@ async fn an_intact_snapshot_that_the_state_machine_rejects_is_not_damage() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lone_founder_with_its_own_log_finds_the_members_that_joined_later() {
     let cluster = OverTcp::new(3);
+    let first_config = quick(cluster.config(1)).automatic_repair(false);
     let config = quick(cluster.config(1));
     let founder = || async {
         let log = open_repaired(&config, &["raft"], |dir| FileStorageEngine::open(dir.join("raft"))).await?;
         builder(config.clone()).storage_engine(Arc::new(log)).start().await
     };
     let log = Arc::new(FileStorageEngine::open(cluster.directory(1).join("raft")).unwrap());
-    let first = builder(config.clone().automatic_repair(false)).storage_engine(log).start().await.unwrap();
+    let first = builder(first_config).storage_engine(log).start().await.unwrap();
     let mut nodes = Vec::new();
     for id in [2, 3] {
         nodes.push(builder(quick(cluster.config(id)).join(cluster.address(1))).start().await.unwrap());

@@ -31,7 +31,7 @@ async fn start(config: NodeConfig) -> Node {
 /// Three nodes that were bootstrapped with `peers`, so that no derived ID is right.
 async fn numbered(places: &OverTcp) -> Vec<Node> {
     let peers = [1, 2, 3].map(|id| (id, places.address(id)));
-    let nodes = join_all([1, 2, 3].map(|id| start(config(places, id, &[]).id(id).peers(peers)))).await;
+    let nodes = join_all([1, 2, 3].map(|id| start(config(places, id, &[]).id(id).peers(peers).new_cluster()))).await;
     eventually(|| nodes[0].put("k", "v")).await;
     join_all(nodes.iter().map(votes_with_the_data)).await;
     nodes
@@ -95,7 +95,7 @@ async fn a_follower_forwards_nothing_to_another_cluster_at_its_leaders_address()
     let places = OverTcp::new(4);
     let peers = [1, 2, 3].map(|id| (id, places.address(id)));
     let slow = |id| config(&places, id, &[]).id(id).peers(peers).election_timeout_ms(2_000, 3_000);
-    let mut nodes = join_all([1, 2, 3].map(|id| start(slow(id)))).await;
+    let mut nodes = join_all([1, 2, 3].map(|id| start(slow(id).new_cluster()))).await;
     eventually(|| nodes[0].put("k", "v")).await;
     join_all(nodes.iter().map(votes_with_the_data)).await;
     // A node that is dropped does not hand over.

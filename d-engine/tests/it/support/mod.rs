@@ -11,6 +11,7 @@ pub mod hooked;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use d_engine::mem::{MemKvStore, MemStorageEngine};
@@ -86,6 +87,8 @@ pub fn founder_in_process(id: u64, directory: impl Into<PathBuf>) -> NodeConfig 
 pub struct OverTcp {
     directory: tempfile::TempDir,
     pub addresses: Vec<String>,
+    /// Whether node 1 has yet to be configured.
+    is_new: AtomicBool,
 }
 
 impl OverTcp {
@@ -93,7 +96,7 @@ impl OverTcp {
     pub fn new(count: usize) -> Self {
         let ports = d_engine_harness::processes::free_ports(count).unwrap();
         let addresses = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
-        Self { directory: tempfile::tempdir().unwrap(), addresses }
+        Self { directory: tempfile::tempdir().unwrap(), addresses, is_new: AtomicBool::new(true) }
     }
 
     pub fn address(&self, id: u64) -> &str {
@@ -104,8 +107,12 @@ impl OverTcp {
         self.directory.path().join(id.to_string())
     }
 
+    /// The first configuration of node 1 sets `cluster.new`, so that the bootstrap does not wait for calls from an earlier cluster.
+    /// Do not reuse that one after emptying the node.
     pub fn config(&self, id: u64) -> NodeConfig {
-        stable_leader(NodeConfig::new(id, self.directory(id)).listen(self.address(id)))
+        let mut config = NodeConfig::new(id, self.directory(id)).listen(self.address(id));
+        config.cluster.new = id == 1 && self.is_new.swap(false, Ordering::Relaxed);
+        stable_leader(config)
     }
 
     /// The same as one of the founders.
