@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::common::{Cluster, Server, d_engine, eventually, free_address, json, run, signal};
+use crate::common::{Cluster, STABLE_LEADER, Server, d_engine, eventually, free_address, json, run, signal};
 
 /// The findings of `doctor`, and its exit code.
 fn findings(arguments: &[&str]) -> (Vec<Value>, i32) {
@@ -35,7 +35,7 @@ fn performance_a_cluster_is_healthy_until_a_node_hangs_and_that_is_said_soon() {
 
 /// Returns how long `doctor` took while a node was stopped.
 fn examine_a_cluster_whose_node_hangs() -> Duration {
-    let cluster = Cluster::with_stable_leader();
+    let cluster = Cluster::start_with(STABLE_LEADER, &[]);
     cluster.make_leader(1);
     let endpoints = cluster.addresses.join(",");
     eventually("the third node follows too", || of(&findings(&["--endpoints", &endpoints]).0, "members").0 == "ok");
@@ -156,7 +156,7 @@ fn a_wrong_configuration_and_a_cluster_that_does_not_answer_are_said_as_by_other
 
 #[test]
 fn a_leftover_cluster_new_and_the_second_cluster_that_it_founds_are_reported() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start_with(&[], &[]);
     cluster.servers.pop().unwrap().kill();
     let data = cluster.data(9);
     let address = &cluster.addresses[2];

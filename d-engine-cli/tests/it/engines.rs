@@ -2,7 +2,7 @@
 
 #[cfg(any(feature = "redb", feature = "sled", feature = "rocksdb"))]
 use crate::common::run;
-use crate::common::{Server, free_address};
+use crate::common::{NEW_CLUSTER, Server, free_address};
 
 #[cfg(not(feature = "rocksdb"))]
 #[test]
@@ -23,7 +23,8 @@ fn serves(engine: &str) {
     let text = |path: &std::path::Path| path.to_str().unwrap().to_owned();
     let data = path("n1");
     let address = free_address();
-    let server = Server::start(&data, 1, &address, &["--engine", engine, "--set", "storage.cache_bytes=8MiB"]);
+    let server =
+        Server::start(&data, 1, &address, &[NEW_CLUSTER, "--engine", engine, "--set", "storage.cache_bytes=8MiB"]);
     server.wait_for_line("leads");
     server.run(&["put", "k", "v"]).ok();
     server.kill();
@@ -75,7 +76,7 @@ fn a_log_in_sled_votes_only_if_that_is_allowed() {
 fn a_killed_sled_directory_is_checked_saved_and_recovered() {
     let (place, address) = (tempfile::tempdir().unwrap(), free_address());
     let [data, copy, archive, unused] = ["n1", "copy", "archive", "unused"].map(|name| place.path().join(name));
-    let server = Server::start(&data, 1, &address, &["--engine", "sled"]);
+    let server = Server::start(&data, 1, &address, &[NEW_CLUSTER, "--engine", "sled"]);
     server.wait_for_line("leads");
     server.run(&["put", "in the snapshot", "1"]).ok();
     server.run(&["snapshot", "save", unused.to_str().unwrap()]).ok();

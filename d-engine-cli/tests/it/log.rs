@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::common::{Ran, Server, json, run};
+use crate::common::{NEW_CLUSTER, Ran, Server, json, run};
 
 /// The data directory of a node that has written a few keys and stopped.
 fn stopped() -> tempfile::TempDir {
@@ -196,7 +196,7 @@ fn checks_and_salvages_the_data_of(engine: &str, file: &str) {
     let place = tempfile::tempdir().unwrap();
     let (dir, archive) = (place.path().join("n1"), place.path().join("archive"));
     let (address, value) = (crate::common::free_address(), "v".repeat(300));
-    let server = Server::start(&dir, 1, &address, &["--engine", engine]);
+    let server = Server::start(&dir, 1, &address, &[NEW_CLUSTER, "--engine", engine]);
     server.wait_for_line("leads");
     server.run(&["put", "key", &value]).ok();
     assert_eq!(server.terminate(), 0);

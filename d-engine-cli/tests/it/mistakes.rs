@@ -5,7 +5,7 @@ use crate::common::{Cluster, Server, eventually, free_address, json, run};
 #[test]
 fn a_node_that_founds_a_cluster_of_one_says_so_once() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::alone(dir.path());
+    let server = Server::leading(dir.path(), 1, &free_address());
     let said = server.wait_for_line("is bootstrapping a NEW cluster");
     let status = server.json(&["status"]);
     assert!(said.contains(status["cluster"].as_str().unwrap()), "{said}");

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use rustix::io::Errno;
 
-use crate::common::{PATIENCE, Server, d_engine, eventually, free_address, run_with_input};
+use crate::common::{NEW_CLUSTER, PATIENCE, Server, d_engine, eventually, free_address, run_with_input};
 
 #[cfg(feature = "redb")]
 #[test]
@@ -41,7 +41,7 @@ fn is_reopened(options: &[&str]) {
         let setting = format!("http.listen={probes}");
         let mut command = d_engine(&[]);
         command.env("LD_PRELOAD", &library).env("FAULT", &fault);
-        let mut options = [options, &["--set", &setting]].concat();
+        let mut options = [options, &[NEW_CLUSTER, "--set", &setting]].concat();
         let metrics = cfg!(feature = "etcd").then(free_address);
         options.extend(
             metrics.iter().flat_map(|at| ["--etcd-listen", "127.0.0.1:0", "--etcd-metrics-listen", at.as_str()]),

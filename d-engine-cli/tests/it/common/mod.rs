@@ -14,6 +14,13 @@ use rustix::process::{Pid, Signal, kill_process};
 /// How long anything that should take a moment may take.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
+/// Makes a first start skip the wait for calls from an earlier cluster. `doctor` warns about a node that runs with it.
+pub const NEW_CLUSTER: &str = "--set=cluster.new=true";
+
+/// Election timeouts that outlast a slow fsync on a busy machine.
+pub const STABLE_LEADER: &[&str] =
+    &["--set", "raft.election_timeout_min_ms=1500", "--set", "raft.election_timeout_max_ms=2500"];
+
 /// The binary, with an environment that says nothing to it.
 pub fn d_engine(arguments: &[&str]) -> Command {
     static ONCE: std::sync::Once = std::sync::Once::new();
@@ -201,9 +208,11 @@ impl Server {
         Self { program, address: if address.ends_with(":0") { bound } else { address }.to_owned(), directory: None }
     }
 
-    /// A cluster of one on a free port.
+    /// A cluster of one on a free port, which no earlier cluster can know.
     pub fn alone(data: &Path) -> Self {
-        Self::leading(data, 1, &free_address())
+        let server = Self::start(data, 1, &free_address(), &[NEW_CLUSTER]);
+        server.wait_for_line("leads");
+        server
     }
 
     /// The same in a temporary directory. On port 0, it does not wait for members of an earlier cluster.
@@ -255,30 +264,39 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn start() -> Self {
-        Self::start_with(&[])
+        Self::start_with(&[], &[NEW_CLUSTER])
     }
 
-    /// With election timeouts that outlast a slow fsync on a busy machine, for tests that rely on the leader staying the same.
+    /// For tests that rely on the leader staying the same.
     pub fn with_stable_leader() -> Self {
-        Self::start_with(&["--set", "raft.election_timeout_min_ms=1500", "--set", "raft.election_timeout_max_ms=2500"])
+        Self::start_with(STABLE_LEADER, &[NEW_CLUSTER])
     }
 
-    fn start_with(flags: &'static [&'static str]) -> Self {
+    /// Every start of a node uses `flags`, and only this one adds `first_flags`.
+    pub fn start_with(flags: &'static [&'static str], first_flags: &[&str]) -> Self {
         let addresses = std::iter::repeat_with(free_address).take(3).collect();
         let mut cluster = Self { servers: Vec::new(), addresses, flags, directory: tempfile::tempdir().unwrap() };
-        cluster.start_all();
+        cluster.start_all_with(first_flags);
         cluster
     }
 
     pub fn start_all(&mut self) {
-        self.servers = (1..=3).map(|id| self.node(id)).collect();
+        self.start_all_with(&[]);
+    }
+
+    fn start_all_with(&mut self, more: &[&str]) {
+        self.servers = (1..=3).map(|id| self.node_with(id, more)).collect();
         self.servers.iter().for_each(|server| drop(server.wait_for_line("leads")));
     }
 
     /// Starts the node with this id.
     pub fn node(&self, id: usize) -> Server {
+        self.node_with(id, &[])
+    }
+
+    fn node_with(&self, id: usize, more: &[&str]) -> Server {
         let peers = members(&self.addresses);
-        let flags = [&["--peers", peers.as_str()][..], self.flags].concat();
+        let flags = [&["--peers", peers.as_str()][..], self.flags, more].concat();
         Server::start(&self.data(id), id as u64, &self.addresses[id - 1], &flags)
     }
 
