@@ -210,9 +210,10 @@ impl LocalCluster {
         Ok(())
     }
 
-    pub(crate) async fn start_all(&mut self) -> Result<(), String> {
+    /// Adds `flags` for this start only.
+    pub(crate) async fn start_all(&mut self, flags: &[&str]) -> Result<(), String> {
         for id in self.ids() {
-            self.start_node(id)?;
+            self.start_node_with(id, flags)?;
         }
         // Long enough for a process that cannot start to say so.
         sleep(Duration::from_millis(100)).await;
@@ -220,8 +221,12 @@ impl LocalCluster {
     }
 
     pub(crate) fn start_node(&mut self, id: u64) -> Result<(), String> {
+        self.start_node_with(id, &[])
+    }
+
+    fn start_node_with(&mut self, id: u64, flags: &[&str]) -> Result<(), String> {
         let mut command = self.serve(&self.program, id, false);
-        command.args(["--engine", self.engine.name()]);
+        command.args(["--engine", self.engine.name()]).args(flags);
         // The demo corrupts a node's files.
         if self.temporary.is_some() {
             command.args(["--set", "repair.automatic=true"]);

@@ -117,7 +117,7 @@ impl Up {
 }
 
 async fn run(cluster: &mut LocalCluster, is_new: bool) -> Result<(), String> {
-    cluster.start_all().await?;
+    cluster.start_all(&[]).await?;
     let leader = cluster.leader_of(&cluster.client()?).await?;
     let what = if is_new { "a new cluster" } else { "the cluster" };
     let directory = cluster.directory().display();

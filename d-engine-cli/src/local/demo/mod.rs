@@ -130,7 +130,9 @@ struct Run<'a> {
 }
 
 async fn run(arguments: &Demo, cluster: &mut LocalCluster, report: &mut Report) -> Result<(), String> {
-    cluster.start_all().await?;
+    // This skips the wait for calls from an earlier cluster. In a kept cluster, `doctor` would report the key as a leftover.
+    let flags: &[&str] = if arguments.keep { &[] } else { &["--set", "cluster.new=true"] };
+    cluster.start_all(flags).await?;
     let client = cluster.client()?;
     let started = Instant::now();
     let leader = cluster.leader_of(&client).await?;
