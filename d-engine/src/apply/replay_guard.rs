@@ -31,7 +31,7 @@ impl ReplayGuard {
         let path = dir.join(FINGERPRINT);
         let Some(recorded) = read_optional(&path)?.and_then(Fingerprint::decode) else { return Ok(()) };
         let index = state.machine.last_applied().index;
-        if index != recorded.index || !state.is_replayed_from(index) {
+        if state.machine.never_waits() || index != recorded.index || !state.is_replayed_from(index) {
             return Ok(());
         }
         let has_other_len = recorded.len.zip(state.len()).is_some_and(|(initial, len)| len > 0 && len != initial);
