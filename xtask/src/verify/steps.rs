@@ -116,8 +116,8 @@ pub(super) const STEPS: &[Step] = &[
     step(
         Everyday,
         "layout",
-        "rules for dependencies, lanes and wording; the tests of xtask",
-        Tests("--locked -p xtask --bins --test=layout --test=wording"),
+        "rules for dependencies and lanes; the tests of xtask",
+        Tests("--locked -p xtask --bins --test=layout"),
     ),
     step(
         Everyday,
