@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use d_engine_core::{Direction, Result};
 
-use super::rows::{Page, Rows, Writes, is_full};
+use super::rows::{Rows, Writes, page_budget};
+use crate::store::merge::{Merged, compare, directed, merge};
+use crate::store::page::Page;
 
 const PAGE_ROWS_MAX: usize = 1024;
 
@@ -31,9 +33,9 @@ impl Emptied {
         let is_forward = direction == Direction::Forward;
         // The bounds on the near and the far side of a key.
         let sides = |key: &[u8]| if is_forward { (key.to_vec(), after(key)) } else { (after(key), key.to_vec()) };
-        let precedes = |one: &[u8], other: &[u8]| if is_forward { one < other } else { one > other };
+        let precedes = |one: &[u8], other: &[u8]| compare(one, other, direction).is_lt();
         let (mut at, goal) = if is_forward { (start, end) } else { (end, start) };
-        let mut found = Page::new(limit);
+        let mut found = Page::new(page_budget(limit));
         let mut empty_from = at.clone();
         let mut has_skipped = false;
         let mut page_rows = limit;
@@ -46,19 +48,14 @@ impl Emptied {
                 next => next.map(|(near, _)| near).filter(|near| precedes(near, &goal)).unwrap_or(&goal).clone(),
             };
             let page = rows.scan((&at).min(&stop), (&at).max(&stop), direction, page_rows)?;
-            let border = page.last().filter(|_| is_full(&page, page_rows)).map_or(stop, |(last, _)| sides(last).1);
-            let mut written = writes.range::<Vec<u8>, _>((&at).min(&border)..(&at).max(&border));
-            let mut written =
-                std::iter::from_fn(|| if is_forward { written.next() } else { written.next_back() }).peekable();
-            let mut stored = page.into_iter().peekable();
-            while written.peek().is_some() || stored.peek().is_some() {
-                let row = match written.next_if(|(key, _)| stored.peek().is_none_or(|(other, _)| !precedes(other, key)))
-                {
-                    Some((key, value)) => {
-                        stored.next_if(|(other, _)| other == key);
-                        value.clone().map(|value| (Bytes::copy_from_slice(key), value))
+            let border = page_budget(page_rows).last_if_full(&page).map_or(stop, |last| sides(last).1);
+            let written = writes.range::<Vec<u8>, _>((&at).min(&border)..(&at).max(&border));
+            for merged in merge(page.into_iter().map(Ok), directed(written, direction).map(Ok), direction) {
+                let row = match merged? {
+                    Merged::Stored(row) => Some(row),
+                    Merged::Changed { key, change, .. } => {
+                        change.clone().map(|value| (Bytes::copy_from_slice(key), value))
                     }
-                    None => stored.next(),
                 };
                 has_skipped |= row.is_none();
                 let Some(row) = row else { continue };
@@ -68,7 +65,7 @@ impl Emptied {
                 }
                 empty_from = far;
                 if !found.push(row) {
-                    return Ok(found.rows);
+                    return Ok(found.into_pairs());
                 }
             }
             (at, page_rows) = (border, page_rows.saturating_mul(2).min(PAGE_ROWS_MAX));
@@ -76,7 +73,7 @@ impl Emptied {
         if has_skipped {
             self.add(empty_from, goal);
         }
-        Ok(found.rows)
+        Ok(found.into_pairs())
     }
 
     /// Returns the near and the far bound of the first range that extends beyond `at`.

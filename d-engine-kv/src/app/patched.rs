@@ -12,9 +12,11 @@ use bytes::Bytes;
 use d_engine_core::sync::{read_lock, write_lock};
 use d_engine_core::{Direction, Error, KvStore, KvView, Result};
 
-use super::rows::is_full;
+use super::rows::page_budget;
 use super::supervision::{in_store, must_outwait};
 use super::view::Rows as _;
+use crate::store::merge::{Merged, directed, merge};
+use crate::store::page::Page;
 use crate::store::scan::Present;
 
 const PAGE_ROWS_MAX: usize = 1024;
@@ -68,31 +70,39 @@ impl LiveStore {
         limit: usize,
         patches: impl Fn() -> P,
     ) -> Result<Vec<(Bytes, Bytes)>> {
-        let (mut start, mut end, mut found) = (start.to_vec(), end.to_vec(), Vec::new());
-        let (is_forward, mut page_rows) = (direction == Direction::Forward, limit.min(PAGE_ROWS_MAX));
-        while !is_full(&found, limit) && start < end {
+        let mut start = start.to_vec();
+        let mut end = end.to_vec();
+        let mut found = Page::new(page_budget(limit));
+        let mut page_rows = limit.min(PAGE_ROWS_MAX);
+        let is_forward = direction == Direction::Forward;
+        while !found.is_full() && start < end {
             let page = self.read(|view| Some(view).scan(&start, &end, direction, page_rows))?;
             // The bound between the keys that this page covers and the rest.
-            let border = match page.last().filter(|_| is_full(&page, page_rows)) {
-                Some((last, _)) if is_forward => [&last[..], &[0]].concat(),
-                Some((last, _)) => last.to_vec(),
+            let border = match page_budget(page_rows).last_if_full(&page) {
+                Some(last) if is_forward => [&last[..], &[0]].concat(),
+                Some(last) => last.to_vec(),
                 None if is_forward => end.clone(),
                 None => start.clone(),
             };
             let (low, high) = if is_forward { (&start, &border) } else { (&border, &end) };
             let patches = patches();
-            let mut covered = patches.range::<[u8], _>((Bound::Included(&low[..]), Bound::Excluded(&high[..])));
-            let covered = std::iter::from_fn(|| if is_forward { covered.next() } else { covered.next_back() });
-            let patched = covered.filter_map(|(key, patch)| Some((patch.value.clone()?, key)));
-            let patched = patched.map(|(value, key)| (Bytes::copy_from_slice(key), value)).take(limit - found.len());
-            let mut rows: Vec<_> =
-                page.into_iter().filter(|(key, _)| !patches.contains_key(&key[..])).chain(patched).collect();
-            rows.sort_by(|(one, _), (other, _)| if is_forward { one.cmp(other) } else { other.cmp(one) });
-            rows.truncate(limit - found.len());
-            found.append(&mut rows);
+            let covered = patches.range::<[u8], _>((Bound::Included(&low[..]), Bound::Excluded(&high[..])));
+            for merged in merge(page.into_iter().map(Ok), directed(covered, direction).map(Ok), direction) {
+                let row = match merged? {
+                    Merged::Stored(row) => Some(row),
+                    Merged::Changed { key, change, .. } => {
+                        change.value.clone().map(|value| (Bytes::copy_from_slice(key), value))
+                    }
+                };
+                if let Some(row) = row
+                    && !found.push(row)
+                {
+                    break;
+                }
+            }
             *(if is_forward { &mut start } else { &mut end }) = border;
             page_rows = PAGE_ROWS_MAX.min(page_rows * 4);
         }
-        Ok(found)
+        Ok(found.into_pairs())
     }
 }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use d_engine_core::{Direction, Error, Result};
 
 use crate::format::stub::ValueRef;
+use crate::store::page::PageBudget;
 
 /// A page of a scan ends once its rows reach this many bytes.
 const PAGE_BYTES: usize = 4 << 20;
@@ -18,7 +19,7 @@ pub(super) type Staged = BTreeMap<Vec<u8>, ValueRef>;
 pub(super) trait Rows {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>>;
 
-    /// Returns the first page of a range. Further rows may follow if it [is full](is_full).
+    /// Returns the first page of a range. Further rows may follow if it fills its [`page_budget`].
     fn scan(&self, start: &[u8], end: &[u8], direction: Direction, limit: usize) -> Result<Vec<(Bytes, Bytes)>>;
 
     /// Stages a written value if it must not stay in memory.
@@ -37,27 +38,7 @@ pub(super) trait Rows {
     }
 }
 
-/// Collects one page of a scan.
-pub(super) struct Page {
-    pub(super) rows: Vec<(Bytes, Bytes)>,
-    limit: usize,
-    bytes: usize,
-}
-
-impl Page {
-    pub(super) fn new(limit: usize) -> Self {
-        Self { rows: Vec::new(), limit, bytes: 0 }
-    }
-
-    /// Adds a row, and returns whether there is room for another.
-    pub(super) fn push(&mut self, (key, value): (Bytes, Bytes)) -> bool {
-        self.bytes += key.len() + value.len();
-        self.rows.push((key, value));
-        self.rows.len() < self.limit && self.bytes < PAGE_BYTES
-    }
-}
-
-/// Whether a page has ended for lack of room.
-pub(super) fn is_full(rows: &[(Bytes, Bytes)], limit: usize) -> bool {
-    rows.len() >= limit || rows.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() >= PAGE_BYTES
+/// The budget for a page of up to `limit` rows.
+pub(super) fn page_budget(limit: usize) -> PageBudget {
+    PageBudget::new(limit, PAGE_BYTES)
 }

@@ -9,14 +9,15 @@ use d_engine_core::command::{AppError, MAX_KEY_LEN};
 use d_engine_core::{Direction, Error, KvView, Result};
 
 use super::merge::Emptied;
-use super::rows::{Page, Staged, is_full};
 pub(super) use super::rows::{Rows, Writes};
+use super::rows::{Staged, page_budget};
 use super::supervision::{halt_application, is_stack_short};
 use crate::chunk::overlay::Overlay;
 use crate::format::installed::Installed;
 use crate::format::layout::{StoreRange, user_key, with_store_key};
 use crate::format::record::Record;
 use crate::format::stub::ValueRef;
+use crate::store::page::Page;
 use crate::store::scan::{Present, Scan};
 use crate::store::staging::read_value;
 
@@ -205,9 +206,9 @@ impl<'a> View<'a> {
                 }
                 None => self.rows.scan(&start, &end, direction, left),
             });
-            match page.last().filter(|_| page.len() < left && is_full(&page, left)) {
-                Some((last, _)) if direction == Direction::Forward => start = [&last[..], &[0]].concat(),
-                Some((last, _)) => end = last.to_vec(),
+            match page_budget(left).last_if_full(&page).filter(|_| page.len() < left) {
+                Some(last) if direction == Direction::Forward => start = [&last[..], &[0]].concat(),
+                Some(last) => end = last.to_vec(),
                 None => end.clear(),
             }
             for row in &mut page {
@@ -270,10 +271,10 @@ impl Rows for RefCell<&mut Overlay<'_>> {
     }
 
     fn scan(&self, start: &[u8], end: &[u8], direction: Direction, limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
-        let mut page = Page::new(limit);
+        let mut page = Page::new(page_budget(limit));
         let mut add = |key, record: Record| Ok(page.push((user_key(&key), record.into_value())));
         self.borrow().walk(StoreRange::of_keys(start, Some(end)), direction).each(&mut add)?;
-        Ok(page.rows)
+        Ok(page.into_pairs())
     }
 
     fn stage(&self, value: &[u8]) -> Result<Option<ValueRef>> {
@@ -295,12 +296,12 @@ impl Rows for Option<&dyn KvView> {
     fn scan(&self, start: &[u8], end: &[u8], direction: Direction, limit: usize) -> Result<Vec<(Bytes, Bytes)>> {
         let Some(view) = self else { return Ok(Vec::new()) };
         let mut scan = Scan::new(*view, StoreRange::of_keys(start, Some(end)), direction, limit);
-        let mut page = Page::new(limit);
+        let mut page = Page::new(page_budget(limit));
         while let Some((key, record)) = scan.next()? {
             if !page.push((key, record.into_value())) {
                 break;
             }
         }
-        Ok(page.rows)
+        Ok(page.into_pairs())
     }
 }

@@ -4,7 +4,6 @@
 //! previous page, they are taken from the list of revisions. Otherwise they are found among the versions of the range, which are read
 //! only as far as the page reaches.
 
-use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::sync::Mutex;
 
@@ -16,6 +15,7 @@ use crate::format::layout::{StoreRange, VersionKey, version_key, version_stem, w
 use crate::format::record::Record;
 use crate::history::changed_keys::{ChangedKeys, Waiting};
 use crate::history::past::{decode, missing, replaced_after};
+use crate::store::merge::{Merged, directed, merge, until_none};
 use crate::store::scan::Scan;
 
 /// After this many versions of one key, seeking to the next key is cheaper than reading on.
@@ -63,52 +63,35 @@ impl Past<'_> {
         } else {
             self.waiting.take(self.revision, range).update(self.view, self.current, (expected / 2).min(LISTED_MAX))?
         };
-        let Some(listed) = listed else { return self.merge(present, direction, &mut || versions.next(), f) };
-        {
-            let mut keys = listed.iter(range, self.current);
-            let mut next_changed = || -> Result<Option<(Bytes, FirstChange)>> {
-                let next = if direction == Direction::Forward { keys.next() } else { keys.next_back() };
-                Ok(next.map(|(key, revision)| (key, FirstChange::At(revision))))
-            };
-            self.merge(present, direction, &mut next_changed, f)?;
-        }
+        let Some(listed) = listed else {
+            return self.undo_each(present, &mut until_none(|| versions.next()), direction, f);
+        };
+        let changes = listed.iter(range, self.current).map(|(key, revision)| Ok((key, FirstChange::At(revision))));
+        self.undo_each(present, &mut directed(changes, direction), direction, f)?;
         self.waiting.put(listed);
         Ok(())
     }
 
-    fn merge(
+    /// Calls `f` with the pairs of `present` as they were before `changes`, until it returns false.
+    fn undo_each(
         self,
         mut present: Scan<'_>,
+        changes: &mut dyn Iterator<Item = Result<(Bytes, FirstChange)>>,
         direction: Direction,
-        next_changed: &mut dyn FnMut() -> Result<Option<(Bytes, FirstChange)>>,
         f: &mut dyn FnMut(Bytes, Record) -> bool,
     ) -> Result<()> {
-        let mut changed = next_changed()?;
-        loop {
-            let mut found = present.next()?;
-            while let Some((key, _)) = &changed {
-                let order = match &found {
-                    None => Ordering::Less,
-                    Some((present, _)) if direction == Direction::Forward => key.cmp(present),
-                    Some((present, _)) => present.cmp(key),
-                };
-                let Some((key, change)) = changed.take_if(|_| order.is_le()) else { break };
-                let now = found.take_if(|_| order.is_eq());
-                if let Some((key, record)) = self.undo(&key, change, now)?
-                    && !f(key, record)
-                {
-                    return Ok(());
-                }
-                changed = next_changed()?;
-                if order.is_eq() {
-                    found = present.next()?;
-                }
-            }
-            let Some((key, record)) = found else { return Ok(()) };
-            if !f(key, record) {
-                return Ok(());
+        for merged in merge(until_none(|| present.next()), changes, direction) {
+            let pair = match merged? {
+                Merged::Stored(pair) => Some(pair),
+                Merged::Changed { key, change, stored } => self.undo(&key, change, stored)?,
+            };
+            if let Some((key, record)) = pair
+                && !f(key, record)
+            {
+                break;
             }
         }
+        Ok(())
     }
 
     /// Returns the key and its record at the revision, given what it has now.

@@ -2,7 +2,9 @@
 
 pub(crate) mod deferred_delete;
 pub(crate) mod long_records;
+pub(crate) mod merge;
 pub(crate) mod overflow;
+pub(crate) mod page;
 pub(crate) mod removal;
 pub(crate) mod retry;
 pub(crate) mod scan;

@@ -7,14 +7,13 @@
 //!
 //! The list is `version u8 = 1 | keys`, each preceded by its length (u32, little-endian). Nothing here appears in a snapshot or a digest.
 
-use std::ops::Bound;
-
 use bytes::Bytes;
 use d_engine_core::{Direction, Error, KeyRange, KvStore, KvView, Reader, Result, WriteBatch, WriteOp};
 
 use crate::format::history_ops::list_key;
 use crate::format::layout::{VersionKey, is_user_key, store_key};
 use crate::format::stub::{Stub, ValueRef};
+use crate::store::page::{Page, PageBudget, range_after};
 use crate::store::scan::Present;
 
 /// Versions that do not know this key refuse to open the store.
@@ -151,35 +150,29 @@ impl KvView for StagedView<'_> {
         &self,
         range: KeyRange<'_>,
         limit: usize,
-        mut bytes: usize,
+        bytes: usize,
         direction: Direction,
     ) -> Result<Vec<(Bytes, Bytes)>> {
-        let mut found = Vec::new();
+        let mut found = Page::new(PageBudget::new(limit, bytes));
         let mut last: Option<Bytes> = None;
         // A caller takes a short page for the end of the range, so the scan continues if it has left out the list, or if a record is
         // shorter than its stub.
         loop {
-            let mut rest = range;
-            match (last.as_deref(), direction) {
-                (None, _) => {}
-                (Some(last), Direction::Forward) => rest.start = Bound::Excluded(last),
-                (Some(last), Direction::Backward) => rest.end = Bound::Excluded(last),
+            let rest = range_after(range, last.as_ref(), direction);
+            if rest.is_empty() || found.is_full() {
+                return Ok(found.into_pairs());
             }
-            if rest.is_empty() || found.len() == limit {
-                return Ok(found);
-            }
-            let page = self.0.scan_within(rest, limit - found.len(), bytes, direction)?;
+            let page = self.0.scan_within(rest, found.left().pairs, found.left().bytes, direction)?;
             if !page.iter().any(|(key, value)| key == STUBS_KEY || stub_in(key, value).is_some()) {
-                found.extend(page);
-                return Ok(found);
+                let mut pairs = found.into_pairs();
+                pairs.extend(page);
+                return Ok(pairs);
             }
             last = page.last().map(|(key, _)| key.clone());
             for (key, value) in page.into_iter().filter(|(key, _)| key != STUBS_KEY) {
                 let value = self.resolve(&key, value)?;
-                bytes = bytes.saturating_sub(key.len() + value.len());
-                found.push((key, value));
-                if bytes == 0 {
-                    return Ok(found);
+                if !found.push((key, value)) {
+                    break;
                 }
             }
         }

@@ -1,11 +1,12 @@
 //! Merges the pairs in the overflow area with those that are stored under their own keys.
 
-use std::ops::{Bound, ControlFlow};
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use d_engine_core::{Direction, KeyRange, KvView, Result};
 
 use super::area;
+use crate::store::page::{Page, PageBudget, range_through};
 
 pub(crate) struct MergedView<'a>(pub(crate) &'a dyn KvView);
 
@@ -25,45 +26,18 @@ impl KvView for MergedView<'_> {
         bytes: usize,
         direction: Direction,
     ) -> Result<Vec<(Bytes, Bytes)>> {
-        let mut range = area::exclude_from(range);
+        let range = area::exclude_from(range);
         if range.is_empty() || limit == 0 {
             return Ok(Vec::new());
         }
-        let page = || Page { pairs: Vec::new(), limit, bytes_left: bytes };
-        let (mut direct, mut split, mut merged) = (page(), page(), page());
-        let is_full = direct.extend(self.0.scan_within(range, limit, bytes, direction)?).is_break();
+        let budget = PageBudget::new(limit, bytes);
+        let direct = self.0.scan_within(range, budget.pairs, budget.bytes, direction)?;
         // Avoids joining large values that come after a full page.
-        match (direct.pairs.last().filter(|_| is_full), direction) {
-            (Some((last, _)), Direction::Forward) => range.end = Bound::Included(last),
-            (Some((last, _)), Direction::Backward) => range.start = Bound::Included(last),
-            (None, _) => {}
-        }
-        area::walk(self.0, range, direction, |key, value| split.extend([(key, value)]))?;
-        let mut pairs = direct.pairs;
-        pairs.extend(split.pairs);
-        pairs.sort_by(|(a, _), (b, _)| if direction == Direction::Forward { a.cmp(b) } else { b.cmp(a) });
-        // The merged page is full no later than either source, so it skips no pair.
-        let _ = merged.extend(pairs);
-        Ok(merged.pairs)
-    }
-}
-
-struct Page {
-    pairs: Vec<(Bytes, Bytes)>,
-    limit: usize,
-    bytes_left: usize,
-}
-
-impl Page {
-    /// Adds pairs, and breaks once the page is full.
-    fn extend(&mut self, pairs: impl IntoIterator<Item = (Bytes, Bytes)>) -> ControlFlow<()> {
-        for (key, value) in pairs {
-            self.bytes_left = self.bytes_left.saturating_sub(key.len() + value.len());
-            self.pairs.push((key, value));
-            if self.pairs.len() == self.limit || self.bytes_left == 0 {
-                return ControlFlow::Break(());
-            }
-        }
-        ControlFlow::Continue(())
+        let covered = range_through(range, budget.last_if_full(&direct), direction);
+        let mut split = Page::new(budget);
+        area::walk(self.0, covered, direction, |key, value| {
+            if split.push((key, value)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        Page::union(direct, split.into_pairs(), budget, direction).map(Page::into_pairs)
     }
 }

@@ -9,7 +9,8 @@ use std::path::Path;
 use bytes::Bytes;
 use d_engine_core::{Direction, Error, KeyRange, Result};
 
-use super::spill::{Spill, directed};
+use super::spill::Spill;
+use crate::store::merge::{compare, directed};
 
 /// The memory that a replaced pair occupies in addition to its key and value.
 pub(super) const OVERHEAD_BYTES: usize = 128;
@@ -58,9 +59,7 @@ impl Replaced {
         range: KeyRange<'a>,
         direction: Direction,
     ) -> Result<impl FnMut() -> Result<Option<Pair>> + 'a> {
-        let order = move |one: &Bytes, other: &Bytes| {
-            if direction == Direction::Forward { one.cmp(other) } else { other.cmp(one) }
-        };
+        let order = move |one: &Bytes, other: &Bytes| compare(one, other, direction);
         let mut latest = directed(self.latest.range::<[u8], _>((range.start, range.end)), direction).peekable();
         // The next entry of each run, and the rest of that run.
         let mut runs = Vec::new();

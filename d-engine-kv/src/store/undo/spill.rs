@@ -15,6 +15,8 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use d_engine_core::space::{Margins, Volume};
 use d_engine_core::{Direction, KeyRange};
 
+use crate::store::merge::directed;
+
 /// Each read consults every run. This also bounds the size of the file.
 const RUNS_MAX: usize = 128;
 const BLOCK_BYTES: usize = if cfg!(test) { 64 } else { 16 << 10 };
@@ -136,10 +138,6 @@ impl Spill {
         const BYTES_IF_UNKNOWN: u64 = 64 << 20;
         Volume::around(&self.file).map_or(BYTES_IF_UNKNOWN, |volume| Margins::on(volume, true).spare(volume.free) / 8)
     }
-}
-
-pub(super) fn directed<I: DoubleEndedIterator>(mut items: I, direction: Direction) -> impl Iterator<Item = I::Item> {
-    std::iter::from_fn(move || if direction == Direction::Forward { items.next() } else { items.next_back() })
 }
 
 /// Returns the positions of the items that overlap `range`, given the first and the last key of each.

@@ -1,6 +1,5 @@
 //! The live store, with the values that have been replaced since the view was opened.
 
-use std::ops::Bound;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -9,6 +8,8 @@ use d_engine_core::sync::lock;
 use d_engine_core::{Direction, Error, KeyRange, KvStore, KvView, Result};
 
 use super::replaced::Replaced;
+use crate::store::merge::{Merged, merge, until_none};
+use crate::store::page::{Page, PageBudget, range_after, range_through};
 
 /// A scan that finds only new keys continues in growing steps, up to this many pairs.
 const STEP_MAX: usize = 1_024;
@@ -121,57 +122,54 @@ impl KvView for UndoView {
         bytes_max: usize,
         direction: Direction,
     ) -> Result<Vec<(Bytes, Bytes)>> {
-        let is_forward = direction == Direction::Forward;
-        let (mut found, mut bytes, mut step, mut passed) = (Vec::new(), 0, limit, None::<Bytes>);
+        let mut found = Page::new(PageBudget::new(limit, bytes_max));
+        let mut step = PageBudget::new(limit, bytes_max);
+        let mut passed: Option<Bytes> = None;
         loop {
-            let mut rest = range;
-            if let Some(key) = &passed {
-                *(if is_forward { &mut rest.start } else { &mut rest.end }) = Bound::Excluded(key);
-            }
-            if rest.is_empty() || limit == 0 {
-                return Ok(found);
+            let rest = range_after(range, passed.as_ref(), direction);
+            if rest.is_empty() || found.is_full() {
+                return Ok(found.into_pairs());
             }
             if self.store.is_congested() {
-                step = step.min(CONGESTED_STEP_MAX);
+                step.pairs = step.pairs.min(CONGESTED_STEP_MAX);
             }
-            let mut page = self.store.scan_within(rest, step, bytes_max.max(1), direction)?;
+            let mut live = self.store.scan_within(rest, step.pairs, step.bytes, direction)?;
             let past = self.past()?;
-            page.retain(|_| !past.is_detached);
-            let is_cut = page.len() >= step || page.iter().map(len).sum::<usize>() >= bytes_max;
-            let last = page.last().filter(|_| is_cut).map(|(key, _)| key.clone());
-            if let Some(key) = &last {
-                *(if is_forward { &mut rest.end } else { &mut rest.start }) = Bound::Included(key);
+            if past.is_detached {
+                live.clear();
             }
-            let mut next_old = past.replaced.range(rest, direction)?;
-            let (mut old, mut live) = (next_old()?, page.into_iter().peekable());
-            let (mut visited, mut paused_at) = (0, None);
-            while paused_at.is_none() && (old.is_some() || live.peek().is_some()) {
-                let is_next = |key: &Bytes, other: &Bytes| if is_forward { key <= other } else { key >= other };
-                let pair = match old.take_if(|(key, _)| live.peek().is_none_or(|(other, _)| is_next(key, other))) {
-                    Some((key, value)) => {
-                        live.next_if(|(other, _)| *other == key);
-                        (old, visited) = (next_old()?, visited + 1);
+            let last = step.last_if_full(&live).cloned();
+            let replaced = past.replaced.range(range_through(rest, last.as_ref(), direction), direction)?;
+            let mut visited = 0;
+            let mut paused_at = None;
+            for merged in merge(live.into_iter().map(Ok), until_none(replaced), direction) {
+                let pair = match merged? {
+                    Merged::Stored(pair) => Some(pair),
+                    Merged::Changed { key, change, .. } => {
+                        visited += 1;
                         paused_at = (visited == REPLACED_STEP_MAX).then(|| key.clone());
-                        value.map(|value| (key, value))
+                        change.map(|value| (key, value))
                     }
-                    None => live.next(),
                 };
-                found.extend(pair.inspect(|pair| bytes += len(pair)));
-                if found.len() == limit || bytes >= bytes_max.max(1) {
-                    return Ok(found);
+                if let Some(pair) = pair
+                    && !found.push(pair)
+                {
+                    return Ok(found.into_pairs());
+                }
+                if paused_at.is_some() {
+                    break;
                 }
             }
-            drop(next_old);
-            let last = paused_at.or(last);
-            if last.is_none() {
-                return Ok(found);
+            passed = paused_at.or(last);
+            if passed.is_none() {
+                return Ok(found.into_pairs());
             }
-            let missing = limit - found.len();
-            (passed, step) = (last, if found.is_empty() { step.saturating_mul(2) } else { missing + 16 }.min(STEP_MAX));
+            let wanted = if found.pairs().is_empty() {
+                step.pairs.saturating_mul(2)
+            } else {
+                found.left().pairs.saturating_add(16)
+            };
+            step.pairs = wanted.min(STEP_MAX);
         }
     }
-}
-
-fn len((key, value): &(Bytes, Bytes)) -> usize {
-    key.len() + value.len()
 }
