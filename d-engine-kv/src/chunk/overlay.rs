@@ -19,6 +19,7 @@ use crate::format::stub::{Stub, ValueRef, is_stub};
 use crate::history::change::{Change, Room};
 use crate::history::deferred::Deferred;
 use crate::leases::table::Leases;
+use crate::store::merge::{Merged, compare, merge, until_none};
 use crate::store::removal::{Records, Removal};
 use crate::store::scan::Present;
 use crate::store::staging::{Stage, read_record};
@@ -538,10 +539,7 @@ impl<'a> Overlay<'a> {
             .filter(|(key, slot)| slot.changed && range.behind(None, direction).contains(key))
             .map(|(key, slot)| (key.clone(), slot.now.clone()))
             .collect();
-        changed.sort_unstable_by(|left, right| left.0.cmp(&right.0));
-        if direction == Direction::Backward {
-            changed.reverse();
-        }
+        changed.sort_unstable_by(|left, right| compare(&left.0, &right.0, direction));
         let changed = changed.into_iter().peekable();
         Walk {
             store: self.store,
@@ -657,7 +655,7 @@ pub(crate) struct Walk<'a> {
 
 impl Walk<'_> {
     /// Calls `f` with each key and encoded record of a forward walk, without copying them. Returns false without calling it if
-    /// that is not possible.
+    /// that is not possible. The store drives this loop, so it cannot use [`merge`].
     fn visit(&self, mut f: impl FnMut(&[u8], &[u8]) -> Result<()>) -> Result<bool> {
         if self.is_index || self.has_stubs || !self.deferred.is_empty() {
             return Ok(false);
@@ -688,48 +686,28 @@ impl Walk<'_> {
     }
 
     /// Calls `f` with each existing key of the store, and its record, until it returns false.
-    pub(crate) fn each(mut self, f: &mut dyn FnMut(Bytes, Record) -> Result<bool>) -> Result<()> {
+    pub(crate) fn each(self, f: &mut dyn FnMut(Bytes, Record) -> Result<bool>) -> Result<()> {
         let view = Present(self.store);
         let open = if self.is_index { Records::of_index } else { Records::of_range };
         let mut records = open(&view, self.range.clone(), self.direction);
-        while let Some((key, stored)) = records.next()? {
-            if !self.changes_before(Some(&key), f)? {
-                return Ok(());
-            }
-            let record = match self.changed.next_if(|(changed, _)| *changed == key) {
-                Some((_, record)) => record.map(|record| resolve(self.store, &key, record)).transpose()?,
-                None if self.deferred.iter().any(|deletion| deletion.removal.matches(&key[1..], &stored)) => None,
-                None => Some(stored),
-            };
-            if let Some(record) = record
-                && !f(key, record)?
-            {
-                return Ok(());
-            }
-        }
-        self.changes_before(None, f).map(|_| ())
-    }
-
-    /// The changed keys in front of `key`, or all that are left; whether to go on.
-    fn changes_before(
-        &mut self,
-        key: Option<&Bytes>,
-        f: &mut dyn FnMut(Bytes, Record) -> Result<bool>,
-    ) -> Result<bool> {
-        let direction = self.direction;
-        let is_before = |changed: &Bytes| match (key, direction) {
-            (None, _) => true,
-            (Some(key), Direction::Forward) => changed < key,
-            (Some(key), Direction::Backward) => changed > key,
+        let is_deleted = |key: &[u8], record: &Record| {
+            self.deferred.iter().any(|deletion| deletion.removal.matches(&key[1..], record))
         };
-        while let Some((key, record)) = self.changed.next_if(|(changed, _)| is_before(changed)) {
-            if let Some(record) = record.map(|record| resolve(self.store, &key, record)).transpose()?
-                && !f(key, record)?
-            {
-                return Ok(false);
+        for merged in merge(until_none(|| records.next()), self.changed.map(Ok), self.direction) {
+            let (key, record) = match merged? {
+                Merged::Stored((key, record)) if is_deleted(&key, &record) => continue,
+                Merged::Stored(pair) => pair,
+                Merged::Changed { change: None, .. } => continue,
+                Merged::Changed { key, change: Some(record), stored } => {
+                    let record = resolve(self.store, &key, record)?;
+                    (stored.map_or(key, |(key, _)| key), record)
+                }
+            };
+            if !f(key, record)? {
+                break;
             }
         }
-        Ok(true)
+        Ok(())
     }
 }
 
