@@ -7,6 +7,7 @@ use d_engine_core::{Direction, KeyRange, KvView, Result, WriteBatch};
 
 use crate::format::layout::{Place, StoreRange, VersionKey, is_user_key, store_key, version_key, version_stem};
 use crate::format::record::Record;
+use crate::store::page::{Page, PageBudget};
 use crate::store::removal::{REMOVALS_KEY, Removal};
 use crate::store::scan::Scan;
 
@@ -65,18 +66,18 @@ impl<'a> SweptView<'a> {
     fn scan_stored(
         &self,
         [mut start, mut end]: [Bytes; 2],
-        left: &mut Budget,
+        budget: PageBudget,
         direction: Direction,
     ) -> Result<Vec<(Bytes, Bytes)>> {
         let open = |start: &Bytes, end: &Bytes| {
             Scan::new(self.stored, StoreRange::new(start.clone(), end.clone()), direction, usize::MAX)
         };
-        let (mut scan, mut found) = (open(&start, &end), Vec::new());
-        while !left.is_spent()
+        let mut scan = open(&start, &end);
+        let mut found = Page::new(budget);
+        while !found.is_full()
             && let Some((key, value)) = scan.next_pair()?
         {
             if !self.is_hidden(&key, &value)? {
-                left.spend(&key, &value);
                 found.push((key, value));
             } else if is_user_key(&key)
                 && let covering = self.removals.iter().filter(|removal| removal.covers(&key[1..]))
@@ -89,38 +90,37 @@ impl<'a> SweptView<'a> {
                 scan = open(&start, &end);
             }
         }
-        Ok(found)
+        Ok(found.into_pairs())
     }
 
-    /// Adds the first earlier records in `start..end` that `removal` has yet to move to the history.
-    fn add_versions(
+    /// Returns the first earlier records in `start..end` that `removal` has yet to move to the history.
+    fn scan_versions(
         &self,
         removal: &Removal,
         [start, end]: [&Bytes; 2],
-        mut left: Budget,
+        budget: PageBudget,
         direction: Direction,
-        found: &mut Vec<(Bytes, Bytes)>,
-    ) -> Result<()> {
+    ) -> Result<Vec<(Bytes, Bytes)>> {
         let version = |user_key: &[u8]| version_key(version_stem(user_key), removal.revision);
         let (lowest, highest) = (version(&removal.first), version(&removal.last));
         if *end <= lowest || *start > highest {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let first = if *start <= lowest { removal.first.to_vec() } else { user_key_near(start) };
         let last = if *end > highest { removal.last.to_vec() } else { user_key_near(end) };
         let mut records = removal.candidates(self.stored, &first, &last, direction);
-        while !left.is_spent()
+        let mut found = Page::new(budget);
+        while !found.is_full()
             && let Some((key, record)) = records.next()?
         {
             if self.removal_of(&key[1..], &record).is_some_and(|found| std::ptr::eq(found, removal))
                 && let key = version(&key[1..])
                 && (start..end).contains(&&key)
             {
-                left.spend(&key, record.bytes());
                 found.push((key, record.into_bytes()));
             }
         }
-        Ok(())
+        Ok(found.into_pairs())
     }
 
     /// Whether the range is stored as readers see it.
@@ -129,26 +129,6 @@ impl<'a> SweptView<'a> {
         let overlaps = |removal: &Removal| start <= store_key(&removal.last) && store_key(&removal.first) < end;
         let [users_start, users_end] = bounds(StoreRange::users().behind(None, Direction::Forward));
         users_start <= start && end <= users_end && !self.removals.iter().any(overlaps)
-    }
-}
-
-/// What a scan may still return.
-#[derive(Clone, Copy)]
-struct Budget {
-    pairs: usize,
-    bytes: usize,
-}
-
-impl Budget {
-    fn is_spent(self) -> bool {
-        self.pairs == 0 || self.bytes == 0
-    }
-
-    /// Returns whether there was room for the pair.
-    fn spend(&mut self, key: &[u8], value: &[u8]) -> bool {
-        let had_room = !self.is_spent();
-        (self.pairs, self.bytes) = (self.pairs.saturating_sub(1), self.bytes.saturating_sub(key.len() + value.len()));
-        had_room
     }
 }
 
@@ -203,9 +183,10 @@ impl KvView for SweptView<'_> {
         bytes: usize,
         direction: Direction,
     ) -> Result<Vec<(Bytes, Bytes)>> {
-        let whole = Budget { pairs: limit, bytes };
-        let ([mut start, mut end], mut left) = (bounds(range), whole);
-        let mut found = self.scan_stored([start.clone(), end.clone()], &mut left, direction)?;
+        let budget = PageBudget::new(limit, bytes);
+        let [mut start, mut end] = bounds(range);
+        let mut found = self.scan_stored([start.clone(), end.clone()], budget, direction)?;
+        let mut last = budget.last_if_full(&found).cloned();
         // Nearest first, so that a full page excludes the other removals before their records are read.
         let mut removals: Vec<_> = self.removals.iter().filter(|removal| removal.keeps_history).collect();
         removals.sort_by(|one, other| match direction {
@@ -213,22 +194,16 @@ impl KvView for SweptView<'_> {
             Direction::Backward => other.last.cmp(&one.last),
         });
         for removal in removals {
-            match (found.last().filter(|_| left.is_spent()), direction) {
+            match (last.take(), direction) {
                 (None, _) => {}
-                (Some((last, _)), Direction::Forward) => end = last.clone(),
-                (Some((last, _)), Direction::Backward) => start = last.clone(),
+                (Some(last), Direction::Forward) => end = last,
+                (Some(last), Direction::Backward) => start = last,
             }
-            let before = found.len();
-            self.add_versions(removal, [&start, &end], whole, direction, &mut found)?;
-            if found.len() == before {
-                continue;
+            let versions = self.scan_versions(removal, [&start, &end], budget, direction)?;
+            if !versions.is_empty() {
+                found = Page::union(found, versions, budget, direction)?.into_pairs();
+                last = budget.last_if_full(&found).cloned();
             }
-            found.sort_by(|left, right| match direction {
-                Direction::Forward => left.0.cmp(&right.0),
-                Direction::Backward => right.0.cmp(&left.0),
-            });
-            left = whole;
-            found.retain(|(key, value)| left.spend(key, value));
         }
         Ok(found)
     }
