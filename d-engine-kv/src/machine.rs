@@ -39,11 +39,10 @@ use crate::sessions::idle::IdleClock;
 use crate::snapshot::checkpoint;
 use crate::snapshot::portable;
 use crate::store::deferred_delete::SweptStore;
-use crate::store::overflow::OverflowStore;
-use crate::store::retry::RetryStore;
 use crate::store::scan::{Present, Scan};
+use crate::store::stack;
 use crate::store::staging::{self, Stage};
-use crate::store::undo::{UndoShared, UndoStore};
+use crate::store::undo::UndoShared;
 use crate::tables::{Jump, Tables};
 use crate::watch::{Watches, snapshot_history, stubs};
 
@@ -156,8 +155,7 @@ impl KvStateMachine {
     pub fn from_arc(store: Arc<dyn KvStore>) -> Result<Self> {
         let book = Bookkeeping::open(&Present(&*store))?;
         let undo = Arc::default();
-        let store = UndoStore::wrap(RetryStore::wrap(store), Arc::clone(&undo))?;
-        let store = Arc::new(SweptStore::open(OverflowStore::wrap(store)?)?);
+        let store = Arc::new(stack::wrap(store, Arc::clone(&undo))?);
         let tables = Tables::load(&Present(&*store))?;
         let (saved_history, saved) = load_history(&Present(&*store))?;
         let access = Arc::new(AccessControl::default());

@@ -9,15 +9,13 @@ use std::path::Path;
 
 use d_engine_core::directory::{create_file, sync_dir};
 use d_engine_core::snapshot::ChecksumWriter;
-use d_engine_core::{Checkpoints, Direction, Error, KvStore, Result, SnapshotChecksum, SnapshotMetadata};
+use d_engine_core::{Checkpoints, Direction, Error, KvStore, KvView, Result, SnapshotChecksum, SnapshotMetadata};
 
 use crate::access::Access;
 use crate::format::layout::{Bookkeeping, StoreRange};
 use crate::snapshot::portable::SNAPSHOT_FILE;
-use crate::store::deferred_delete::SweptView;
-use crate::store::overflow::MergedView;
 use crate::store::scan::Scan;
-use crate::store::staging::StagedView;
+use crate::store::stack::with_wrapped_view;
 use crate::tables::Tables;
 
 const DIRECTORY: &str = "local-checkpoint";
@@ -97,25 +95,23 @@ pub(crate) fn install(
     }
     verify(dir)?;
     let mut installed = None;
-    of(store)?.read(&dir.join(DIRECTORY), &mut |stored| {
-        let merged = MergedView(stored);
-        let staged = StagedView(&merged);
-        let view = SweptView::new(&staged)?;
-        let book = Bookkeeping::load(&view)?;
+    let mut copy = |view: &dyn KvView| {
+        let book = Bookkeeping::load(view)?;
         if book.last_applied != metadata.last_included {
             return Err(differs(&path));
         }
-        before(&Tables::load(&view)?.access);
+        before(&Tables::load(view)?.access);
         let ranges =
             [StoreRange::internal(), StoreRange::users(), StoreRange::versions(), StoreRange::revisions(0, u64::MAX)];
         let pairs = ranges.into_iter().flat_map(|range| {
-            let mut scan = Scan::new(&view, range, Direction::Forward, usize::MAX);
+            let mut scan = Scan::new(view, range, Direction::Forward, usize::MAX);
             std::iter::from_fn(move || scan.next_pair().transpose())
         });
         store.replace_all(&mut pairs.chain(cluster.map(crate::format::cluster_label::pair).map(Ok)))?;
         installed = Some(book);
         Ok(())
-    })?;
+    };
+    of(store)?.read(&dir.join(DIRECTORY), &mut |stored| with_wrapped_view(stored, &mut copy))?;
     installed.ok_or_else(|| Error::backend("Checkpoints::read returned without calling its closure"))
 }
 

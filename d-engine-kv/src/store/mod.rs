@@ -3,10 +3,11 @@
 pub(crate) mod deferred_delete;
 pub(crate) mod long_records;
 pub(crate) mod merge;
-pub(crate) mod overflow;
+mod overflow;
 pub(crate) mod page;
 pub(crate) mod removal;
-pub(crate) mod retry;
+mod retry;
 pub(crate) mod scan;
+pub(crate) mod stack;
 pub(crate) mod staging;
 pub(crate) mod undo;
