@@ -18,10 +18,12 @@ mod leases;
 mod machine;
 mod read;
 mod sessions;
+mod shared;
 mod snapshot;
 mod store;
 mod tables;
 mod threads;
+mod tick;
 mod watch;
 
 pub use app::Handler;

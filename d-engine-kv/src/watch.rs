@@ -8,7 +8,8 @@
 mod dropped;
 mod history;
 mod index;
-mod saved;
+pub(crate) mod progress;
+pub(crate) mod saved;
 pub(crate) mod snapshot_history;
 mod stored;
 pub(crate) mod stubs;

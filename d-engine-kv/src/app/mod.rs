@@ -20,7 +20,7 @@ mod supervision;
 mod view;
 
 use bytes::Bytes;
-use d_engine_core::command::AppError;
+use d_engine_core::command::{AppError, check_app_name};
 use d_engine_core::{Error, Result};
 
 pub(crate) use commands::run;
@@ -112,6 +112,18 @@ pub enum Failure {
     /// The command cannot be decoded. If every replica runs it and [`Handler::since`] cannot decode it either, this replica
     /// stops: the leader could, so skipping the command would make the replicas diverge.
     Undecodable(String),
+}
+
+/// Checks the name and the versions that a handler declares.
+pub(crate) fn check_handler(handler: &dyn Handler) -> Result<()> {
+    check_app_name(handler.name()).map_err(|why| Error::invalid(why.to_string()))?;
+    if handler.version() == 0 {
+        return Err(Error::invalid("the application's version is 0; versions count from 1"));
+    }
+    if handler.oldest_version() > handler.version() {
+        return Err(Error::invalid("the application's oldest supported version is above its version"));
+    }
+    Ok(())
 }
 
 /// Returns the handler if it can execute `version` of the application `name`.

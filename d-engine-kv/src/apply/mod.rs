@@ -1,5 +1,7 @@
 //! Executes committed commands.
 
-pub(crate) mod evaluate;
-pub(crate) mod records_size;
-pub(crate) mod run;
+mod evaluate;
+mod gauges;
+mod records_size;
+mod run;
+pub(crate) mod writer;

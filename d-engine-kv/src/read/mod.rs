@@ -4,3 +4,4 @@ pub(crate) mod bookkeeping_cache;
 pub(crate) mod count;
 pub(crate) mod digest;
 pub(crate) mod query;
+pub(crate) mod reads;

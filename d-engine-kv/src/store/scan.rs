@@ -96,6 +96,16 @@ impl<'a> Scan<'a> {
     }
 }
 
+/// Returns what `read` finds in a point-in-time view of a store that has views.
+pub(crate) fn read_view<T>(store: &dyn KvStore, read: impl Fn(&dyn KvView) -> Result<T>) -> Result<T> {
+    let mut found = None;
+    store.with_view(&mut |view| {
+        found = Some(read(view)?);
+        Ok(())
+    })?;
+    found.ok_or_else(|| Error::backend("KvStore::with_view returned true without calling its closure"))
+}
+
 /// A view of the live store. Reads are consistent with each other only while nothing writes to it.
 pub(crate) struct Present<'a>(pub(crate) &'a dyn KvStore);
 

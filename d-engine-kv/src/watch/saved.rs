@@ -11,11 +11,13 @@
 //! its own state.
 
 use bytes::Bytes;
-use d_engine_core::{Error, LogId, Reader, Result};
+use d_engine_core::{Direction, Error, KvStore, KvView, LogId, Reader, Result, WriteBatch};
 
 use super::dropped::Dropped;
 use super::history::History;
+use crate::format::layout::{StoreRange, history_key};
 use crate::history::change::Change;
+use crate::store::scan::Scan;
 
 const SUBJECT: &str = "watch history of the key-value state machine";
 const VERSION: u8 = 1;
@@ -25,6 +27,33 @@ const PREV: u8 = 1 << 1;
 const RECORD_BYTES: usize = 1 << 20;
 /// The minimum number of changes in a decoded block, except for the last block.
 const BLOCK_LEN: usize = 1024;
+
+/// Returns the keys and the records of the saved watch history.
+pub(crate) fn load(view: &dyn KvView) -> Result<(Vec<Bytes>, Vec<Bytes>)> {
+    let mut scan = Scan::new(view, StoreRange::history(), Direction::Forward, usize::MAX);
+    let mut keys = Vec::new();
+    let mut records = Vec::new();
+    while let Some((key, record)) = scan.next_pair()? {
+        keys.push(key);
+        records.push(record);
+    }
+    Ok((keys, records))
+}
+
+/// Writes the records of an encoded history, and returns their keys, or none if that fails. At worst, watchers then find after a
+/// restart that past changes are no longer available.
+pub(crate) fn save(store: &dyn KvStore, records: Vec<Bytes>) -> Vec<Bytes> {
+    let mut batch = WriteBatch::new();
+    let mut keys = Vec::new();
+    for (number, record) in (0..).zip(records) {
+        if record.len() > store.store_limits().value_bytes() {
+            return Vec::new();
+        }
+        keys.push(history_key(number));
+        batch.put(history_key(number), record);
+    }
+    if !keys.is_empty() && store.write(batch).is_ok() { keys } else { Vec::new() }
+}
 
 impl History {
     /// Encodes the history of the state at `last_applied`. An empty history yields no records.

@@ -1,0 +1,71 @@
+//! Reads the store together with the bookkeeping record that describes it, while entries are being applied.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use d_engine_core::command::check_key;
+use d_engine_core::{Error, KvAnswer, KvQuery, KvStore, KvView, LogId, Result};
+
+use crate::format::layout::{BOOKKEEPING_KEY, Bookkeeping, store_key, with_store_key};
+use crate::format::record::Record;
+use crate::read::bookkeeping_cache::BookkeepingCache;
+use crate::read::query::Paging;
+use crate::store::deferred_delete::SweptStore;
+use crate::store::scan::read_view;
+
+/// The state that queries use.
+pub(crate) struct Reads {
+    store: Arc<SweptStore>,
+    /// A cached copy of the store's bookkeeping record. It is never ahead of the store.
+    pub(crate) book: BookkeepingCache,
+    pub(crate) paging: Paging,
+}
+
+impl Reads {
+    pub(crate) fn new(store: Arc<SweptStore>, book: Bookkeeping) -> Self {
+        Self { store, book: BookkeepingCache::new(book), paging: Paging::default() }
+    }
+
+    pub(crate) fn get_value(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        let stored = with_store_key(key, |store_key| self.store.get(store_key))?;
+        Ok(stored.map(Record::decode).transpose()?.map(Record::into_value))
+    }
+
+    /// The fast path for the most common query. It avoids a view, because an in-memory store copies on write while one is open.
+    pub(crate) fn get_record(&self, key: &Bytes) -> Result<(KvAnswer, LogId)> {
+        check_key(key).map_err(|reject| Error::invalid(reject.to_string()))?;
+        if let Some((record, book)) = self.book.read_with(|| with_store_key(key, |key| self.store.get(key)))? {
+            return answer_get(key, record, &book);
+        }
+        // A write is in progress, so read the bookkeeping and the record in one atomic call.
+        let found = self.store.get_many(&[Bytes::from_static(BOOKKEEPING_KEY), store_key(key)])?;
+        let Ok([book, record]) = <[_; 2]>::try_from(found) else {
+            return Err(Error::backend("KvStore::get_many did not return exactly two results for two keys"));
+        };
+        answer_get(key, record, &Bookkeeping::of(book)?)
+    }
+
+    /// Evaluates `query` in a view. If further pages may follow, its revision is held meanwhile.
+    pub(crate) fn in_view(
+        &self,
+        query: &KvQuery,
+        evaluate: impl Fn(&dyn KvView, &Bookkeeping) -> Result<KvAnswer>,
+    ) -> Result<(KvAnswer, LogId)> {
+        let _page = match query {
+            KvQuery::Range(range) if self.paging.may_hold(range) => {
+                let revision = if range.revision == 0 { self.book.now().revision } else { range.revision };
+                Some(self.paging.holds.begin_page(revision))
+            }
+            _ => None,
+        };
+        read_view(&*self.store, |view| {
+            let book = Bookkeeping::load(view)?;
+            Ok((evaluate(view, &book)?, book.last_applied))
+        })
+    }
+}
+
+fn answer_get(key: &Bytes, record: Option<Bytes>, book: &Bookkeeping) -> Result<(KvAnswer, LogId)> {
+    let record = record.map(Record::decode).transpose()?.map(|record| record.with_key(key.clone()));
+    Ok((KvAnswer::Get { record, revision: book.revision }, book.last_applied))
+}
