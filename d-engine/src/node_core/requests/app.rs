@@ -139,7 +139,7 @@ impl Threads {
 impl NodeCore {
     pub(crate) fn app_report(&self) -> Option<AppReport> {
         let (app, mut report) = (self.app.as_ref()?, AppReport::default());
-        (report.name, report.version, report.time_ms) = (app.name.clone(), app.version, clocks::wall_ms(self));
+        (report.name, report.version, report.time_ms) = (app.name.clone(), app.version, clocks::wall_ms(&*self.clock));
         (report.wants_leader, report.process) = (app.wants_leader(), app.process());
         if let Some(summary) = app.summary() {
             (report.active_version, report.is_on_leader) = (summary.version, summary.is_on_leader);

@@ -19,6 +19,7 @@ use crate::node_core::NodeCore;
 use crate::node_core::requests::app::App;
 use crate::node_core::tasks::{Rounds, running};
 use crate::transport::Attempt;
+use crate::util::clock::Clock;
 
 /// The interval at which the leader checks whether a timer is due.
 const TIMER_INTERVAL: Duration = Duration::from_millis(20);
@@ -92,7 +93,7 @@ pub(super) async fn fire_timers(node: Weak<NodeCore>) {
 async fn execute_due(node: &NodeCore, app: &App) -> Result<bool> {
     let task = match app.summary() {
         Some(summary) if summary.migrating_from.is_some() => Task::Migrate,
-        Some(summary) if is_due(node, app, summary.next_work_ms) => Task::Tidy,
+        Some(summary) if is_due(&*node.clock, app, summary.next_work_ms) => Task::Tidy,
         _ => return Ok(false),
     };
     // A batch of slow timers can take longer than a request may.
@@ -104,7 +105,7 @@ async fn execute_due(node: &NodeCore, app: &App) -> Result<bool> {
 
 /// Proposes `commands` times to fire timers if one is due, and returns how many have fired.
 async fn fire_due(node: &NodeCore, app: &App, commands: usize) -> Result<usize> {
-    if !is_due(node, app, node.local_status(app).await?.next_timer_ms) {
+    if !is_due(&*node.clock, app, node.local_status(app).await?.next_timer_ms) {
         return Ok(0);
     }
     let command = KvCommand::AppFire { stamp: Stamp::default(), app: app.name.clone() }.encode();
@@ -121,6 +122,6 @@ async fn fire_due(node: &NodeCore, app: &App, commands: usize) -> Result<usize> 
     Ok(total)
 }
 
-fn is_due(node: &NodeCore, app: &App, at_ms: Option<u64>) -> bool {
-    at_ms.is_some_and(|at_ms| at_ms <= clocks::app_time_ms(node, app, clocks::wall_ms(node)))
+fn is_due(clock: &dyn Clock, app: &App, at_ms: Option<u64>) -> bool {
+    at_ms.is_some_and(|at_ms| at_ms <= clocks::app_time_ms(clock, app, clocks::wall_ms(clock)))
 }

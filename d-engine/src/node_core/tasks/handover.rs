@@ -13,6 +13,8 @@ use d_engine_raft::{NodeId, Status, has_quorum};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
+use crate::apply::read_pool::ReadPool;
+use crate::node_core::requests::app::App;
 use crate::node_core::tasks::Rounds;
 use crate::node_core::{NodeCore, members};
 use crate::transport::Attempt;
@@ -47,7 +49,10 @@ pub(super) async fn watch(rounds: Rounds) {
         }
         let stall_limit = node.config.stall_limit();
         let late = stall_limit / LATE_DIVISOR;
-        if Instant::now() >= probe_at && node.applied() >= status.last.index && is_reader_late(&node, late) {
+        if Instant::now() >= probe_at
+            && node.applied() >= status.last.index
+            && is_reader_late(&node.reads, node.app.as_ref(), late)
+        {
             probe_stores(&node);
             probe_at = Instant::now() + stall_limit;
         }
@@ -100,9 +105,9 @@ impl Obstacle {
 }
 
 /// Whether reads, or the commands of an application, have made no progress for `late`.
-fn is_reader_late(node: &NodeCore, late: Duration) -> bool {
-    let threads = node.app.as_ref().and_then(|app| app.threads.as_ref());
-    node.reads.busy_for() >= late || threads.is_some_and(|threads| threads.jobs.busy_for() >= late)
+fn is_reader_late(reads: &ReadPool, app: Option<&App>, late: Duration) -> bool {
+    let threads = app.and_then(|app| app.threads.as_ref());
+    reads.busy_for() >= late || threads.is_some_and(|threads| threads.jobs.busy_for() >= late)
 }
 
 /// Makes every replica use its store, without changing any key. Requests that hang in a read append nothing to the log, so the

@@ -9,10 +9,12 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use d_engine_core::KvCommand;
 
+use crate::NodeConfig;
 use crate::data_dir::restore_marker;
 pub(crate) use crate::file_names::SHORT_JUMP;
 use crate::node_core::NodeCore;
 use crate::node_core::tasks::Rounds;
+use crate::util::clock::Clock;
 
 /// No jump goes further, so that revisions stay exact as JavaScript numbers (below 2⁵³). The clock reaches it in 2112.
 pub(crate) const JUMP_MAX: u64 = 1 << 52;
@@ -48,14 +50,14 @@ fn revision_before_jump(node: &NodeCore) -> Option<u64> {
     counts.awaits_jump.then_some(counts.revision)
 }
 
-fn jump_from(node: &NodeCore, revision: u64) -> KvCommand {
-    let now = node.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default();
-    if restore_marker::is_set(&node.config.node.data_dir, SHORT_JUMP) {
+fn jump_from(config: &NodeConfig, clock: &dyn Clock, revision: u64) -> KvCommand {
+    let now = clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default();
+    if restore_marker::is_set(&config.node.data_dir, SHORT_JUMP) {
         if let Some(to) = short_scale(now).filter(|to| *to > revision) {
             return KvCommand::Jump { by: 1, to };
         }
         tracing::warn!(
-            node = node.id(),
+            node = config.node.id,
             revision,
             "the restored revision is ahead of the 14-digit scale, so it jumps to the time in microseconds; clients \
              written in Lua cannot watch from such revisions"
@@ -66,7 +68,7 @@ fn jump_from(node: &NodeCore, revision: u64) -> KvCommand {
         return KvCommand::Jump { by: 1, to };
     }
     tracing::warn!(
-        node = node.id(),
+        node = config.node.id,
         revision,
         "the restored revision is ahead of this machine's clock in microseconds, so it grows by only \
          {JUMP_WITHOUT_CLOCK}; check the clock. Restoring the same archive again would repeat fencing tokens"
@@ -90,7 +92,8 @@ pub(super) async fn jump(mut rounds: Rounds) {
         let Ok(events) = node.serving() else { return };
         let Some(revision) = revision_before_jump(&node) else { return };
         if node.view.leader() == Some(node.id()) {
-            let reply = events.propose(jump_from(&node, revision).encode(), node.deadline()).map(|sent| sent.reply());
+            let command = jump_from(&node.config, &*node.clock, revision);
+            let reply = events.propose(command.encode(), node.deadline()).map(|sent| sent.reply());
             if let Ok(reply) = reply {
                 // The next check shows the outcome.
                 let _ = reply.await;

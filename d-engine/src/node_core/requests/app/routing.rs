@@ -181,12 +181,15 @@ impl NodeCore {
     }
 
     async fn stamp(&self, app: &App, deadline: Instant) -> Result<Stamp> {
-        let time_ms = match clocks::agreed_time_ms(self, app) {
+        let time_ms = match clocks::agreed_time_ms(&*self.clock, app) {
             Some(time_ms) => time_ms,
             None => before(deadline, || clocks::agree_on_time(self, app)).await?,
         };
         let (key, counter) = &app.seeds;
-        Ok(Stamp::new(clocks::app_time_ms(self, app, time_ms), key.hash_one(counter.fetch_add(1, Ordering::Relaxed))))
+        Ok(Stamp::new(
+            clocks::app_time_ms(&*self.clock, app, time_ms),
+            key.hash_one(counter.fetch_add(1, Ordering::Relaxed)),
+        ))
     }
 
     /// Returns the decoded query if it must go through [`ask_app`](NodeCore::ask_app).

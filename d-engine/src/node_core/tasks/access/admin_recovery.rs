@@ -75,7 +75,7 @@ pub(crate) async fn serve(node: Weak<NodeCore>, dir: OpenDirectory) {
         let Some(node) = running(&node) else { return };
         let Ok(Some((user, sha256))) = request else { continue };
         let audited = Audited::recovery(&user);
-        let result = make_admin(&node, &user, sha256).await;
+        let result = make_admin(&*node, &user, sha256).await;
         audited.finish(&result);
         let result = match result {
             Ok(()) => DONE.to_vec(),
@@ -90,8 +90,8 @@ pub(crate) async fn serve(node: Weak<NodeCore>, dir: OpenDirectory) {
 }
 
 /// Replaces the secrets first, so that a user's old token never gains admin permission.
-async fn make_admin(node: &NodeCore, user: &str, sha256: [u8; 32]) -> Result<()> {
-    let propose = |change| KvCalls::propose(node, KvCommand::Access(change).into(), node.deadline());
+async fn make_admin(calls: &dyn KvCalls, user: &str, sha256: [u8; 32]) -> Result<()> {
+    let propose = |change| calls.propose(KvCommand::Access(change).into(), Instant::now() + calls.timeout());
     let (user, secrets) = (user.to_owned(), vec![AccessSecret::Token { sha256 }]);
     match propose(AccessChange::Add { user: user.clone(), secrets: secrets.clone() }).await {
         Err(ClientError::Rejected { why: Reason::Access(AccessError::UserExists { .. }) }) => {

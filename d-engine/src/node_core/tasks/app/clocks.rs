@@ -18,7 +18,7 @@ use crate::node_core::NodeCore;
 use crate::node_core::members;
 use crate::node_core::requests::app::{App, Shared};
 use crate::node_core::tasks::Rounds;
-use crate::util::clock::milliseconds;
+use crate::util::clock::{Clock, milliseconds};
 use crate::util::sync::{read_lock, write_lock};
 
 const SKEW_MAX_MS: u64 = 10_000;
@@ -41,18 +41,19 @@ struct Known {
     offsets_ms: BTreeMap<NodeId, u64>,
 }
 
-pub(crate) fn wall_ms(core: &NodeCore) -> u64 {
-    milliseconds(core.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default())
+pub(crate) fn wall_ms(clock: &dyn Clock) -> u64 {
+    milliseconds(clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
-fn offset_ms(core: &NodeCore, wall_ms: u64) -> u64 {
-    wall_ms.wrapping_sub(milliseconds(core.clock.now()))
+fn offset_ms(clock: &dyn Clock, wall_ms: u64) -> u64 {
+    wall_ms.wrapping_sub(milliseconds(clock.now()))
 }
 
 /// Returns the wall-clock time if the last measurements agree with it.
-pub(crate) fn agreed_time_ms(core: &NodeCore, app: &App) -> Option<u64> {
-    let (time_ms, known) = (wall_ms(core), read_lock(&app.clocks.known));
-    let own = offset_ms(core, time_ms);
+pub(crate) fn agreed_time_ms(clock: &dyn Clock, app: &App) -> Option<u64> {
+    let time_ms = wall_ms(clock);
+    let known = read_lock(&app.clocks.known);
+    let own = offset_ms(clock, time_ms);
     let agreeing = known.offsets_ms.values().filter(|theirs| skew_ms(own, **theirs) <= SKEW_MAX_MS).count();
     (agreeing >= known.needed?).then_some(time_ms)
 }
@@ -64,10 +65,11 @@ pub(crate) async fn agree_on_time(core: &NodeCore, app: &App) -> Result<u64> {
         Ok(())
     };
     app.clocks.measuring.run(measure).await?;
-    if let Some(time_ms) = agreed_time_ms(core, app) {
+    if let Some(time_ms) = agreed_time_ms(&*core.clock, app) {
         return Ok(time_ms);
     }
-    let (own, known) = (offset_ms(core, wall_ms(core)), read_lock(&app.clocks.known));
+    let own = offset_ms(&*core.clock, wall_ms(&*core.clock));
+    let known = read_lock(&app.clocks.known);
     let skews = known.offsets_ms.iter().map(|(node, theirs)| (node, skew_ms(own, *theirs)));
     let skews: Vec<_> = skews
         .filter(|(_, skew_ms)| *skew_ms > SKEW_MAX_MS)
@@ -100,9 +102,9 @@ async fn measure_clocks(core: &NodeCore, app: &App, is_urgent: bool) {
     while let Some(report) = reports.next().await {
         if let Some((node, theirs)) = report.and_then(|report| Some((report.status.node, report.app.as_ref()?.time_ms)))
         {
-            write_lock(&app.clocks.known).offsets_ms.insert(node, offset_ms(core, theirs));
+            write_lock(&app.clocks.known).offsets_ms.insert(node, offset_ms(&*core.clock, theirs));
         }
-        if is_urgent && agreed_time_ms(core, app).is_some() {
+        if is_urgent && agreed_time_ms(&*core.clock, app).is_some() {
             return;
         }
     }
@@ -110,12 +112,13 @@ async fn measure_clocks(core: &NodeCore, app: &App, is_urgent: bool) {
 
 /// Returns the time for the application's commands and timers. If a wrong clock has moved that far beyond `wall_ms`, it continues at
 /// 90% of the normal speed until the wall clock has caught up.
-pub(crate) fn app_time_ms(core: &NodeCore, app: &App, wall_ms: u64) -> u64 {
+pub(crate) fn app_time_ms(clock: &dyn Clock, app: &App, wall_ms: u64) -> u64 {
     let applied_ms = app.threads.as_ref().map_or(0, |threads| threads.runtime.time_ms());
     if applied_ms <= wall_ms + SKEW_MAX_MS {
         return wall_ms;
     }
-    let (now, mut ahead) = (core.clock.now(), write_lock(&app.clocks.ahead));
+    let now = clock.now();
+    let mut ahead = write_lock(&app.clocks.ahead);
     let time_ms = ahead.0 + milliseconds(now.saturating_sub(ahead.1)) * 9 / 10;
     if time_ms < applied_ms {
         *ahead = (applied_ms, now);

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::is_majority;
+use crate::NodeConfig;
 use crate::damage::{Damage, Marker, REREAD_INTERVAL, space_advice};
 use crate::data_dir::quarantine::{check_limit, has_room};
 use crate::event_loop::EventLoop;
@@ -64,14 +65,14 @@ pub(crate) async fn stop_for_repair(core: &Arc<NodeCore>, damage: Damage, why: S
 
 async fn obstacle(core: &Arc<NodeCore>, damage: Damage, why: &str, rebuild: Rebuild) -> Option<Obstacle> {
     let (node, cause) = (Arc::clone(core), why.to_owned());
-    if let Ok(Some(obstacle)) = spawn_blocking(move || local_obstacle(&node, damage, &cause)).await {
+    if let Ok(Some(obstacle)) = spawn_blocking(move || local_obstacle(&node.config, &node.view, damage, &cause)).await {
         return Some(Obstacle::Blocked(obstacle));
     }
     let membership = core.view.status().membership;
     if membership.voters().chain(membership.old_voters()).all(|voter| voter == core.id()) {
         // Waiting gains nothing, because no other voter will ever take over.
         let needed = (rebuild != Rebuild::Verified).then_some(Obstacle::Needed("it is the only voter"));
-        return dispute(core).or(needed);
+        return dispute(&core.view).or(needed);
     }
     // The damage is published first. Of two nodes that want to stop, one then sees the other's damage or its failure.
     if core.view.maintenance().scrub.is_none_or(|scrub| scrub.damage.is_none()) {
@@ -84,22 +85,22 @@ async fn obstacle(core: &Arc<NodeCore>, damage: Damage, why: &str, rebuild: Rebu
     let healthy = join_all(others.map(|member| if_healthy(core, member, commit))).await;
     let healthy: Vec<_> = healthy.into_iter().flatten().collect();
     let needed = Obstacle::Needed("the other voters have no healthy majority");
-    dispute(core).or((!is_majority(&membership, &healthy)).then_some(needed))
+    dispute(&core.view).or((!is_majority(&membership, &healthy)).then_some(needed))
 }
 
 /// While the replicas differ without a majority, this one may be the only correct one.
-fn dispute(core: &NodeCore) -> Option<Obstacle> {
-    let check = core.view.maintenance().check.filter(|check| check.verdict == CheckVerdict::NoMajority)?;
+fn dispute(view: &View) -> Option<Obstacle> {
+    let check = view.maintenance().check.filter(|check| check.verdict == CheckVerdict::NoMajority)?;
     Some(Obstacle::Blocked(format!("no other member is known to have the correct state: {check}")))
 }
 
 /// Returns why the repair would have to wait once the node has stopped. Blocks.
-fn local_obstacle(core: &NodeCore, damage: Damage, why: &str) -> Option<String> {
-    let dir = &core.config.node.data_dir;
-    if check_limit(&core.config, &Marker::found(dir, damage, why)).is_err() {
+fn local_obstacle(config: &NodeConfig, view: &View, damage: Damage, why: &str) -> Option<String> {
+    let dir = &config.node.data_dir;
+    if check_limit(config, &Marker::found(dir, damage, why)).is_err() {
         return Some("it has reached repair.max_per_hour".to_owned());
     }
-    (core.view.status().full.is_some() || !has_room(dir))
+    (view.status().full.is_some() || !has_room(dir))
         .then(|| format!("the disk has no room for a second copy of the data. {}", space_advice(dir)))
 }
 

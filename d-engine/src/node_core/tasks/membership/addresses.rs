@@ -18,6 +18,7 @@ use d_engine_core::{Member, Membership};
 use d_engine_raft::{NodeId, Status};
 
 use crate::node_core::NodeCore;
+use crate::transport::Transport;
 use crate::util::sync::lock;
 
 /// Looks in a row that must find a member at another address before it has moved.
@@ -70,7 +71,7 @@ pub(crate) async fn follow_addresses(core: &Arc<NodeCore>, status: &Status) {
         for (node, (incarnation, address)) in said.into_iter().chain(own) {
             let member = status.membership.member(node).filter(|member| member.incarnation == incarnation);
             if let Some(member) = member.filter(|member| member.address != address)
-                && (node == status.node || has_the_members_log(core, member, &address, status).await)
+                && (node == status.node || has_the_members_log(&*core.transport, member, &address, status).await)
             {
                 move_member(core, node, address, leads).await;
             }
@@ -83,30 +84,30 @@ pub(crate) async fn follow_addresses(core: &Arc<NodeCore>, status: &Status) {
         let found =
             core.transport.reached_at(member.node).filter(|found| !is_as_said && is_elsewhere(&member.address, found));
         let found = match found {
-            Some(found) if !answers_at_its_address(core, member).await => found,
+            Some(found) if !answers_at_its_address(&*core.transport, member).await => found,
             _ => {
                 lock(&core.addresses).found.remove(&member.node);
                 continue;
             }
         };
         if lock(&core.addresses).is_settled(member.node, &found)
-            && has_the_members_log(core, member, &found, status).await
+            && has_the_members_log(&*core.transport, member, &found, status).await
         {
             move_member(core, member.node, found, leads).await;
         }
     }
 }
 
-async fn answers_at_its_address(core: &NodeCore, member: &Member) -> bool {
-    let answer = core.transport.ask_status(member.node, &member.address).await;
+async fn answers_at_its_address(transport: &dyn Transport, member: &Member) -> bool {
+    let answer = transport.ask_status(member.node, &member.address).await;
     answer.is_ok_and(|theirs| (theirs.node, theirs.incarnation) == (member.node, member.incarnation))
 }
 
 /// Asks the process that is connected as `member`, or else the one at `address`. `status` must predate the call.
-async fn has_the_members_log(core: &NodeCore, member: &Member, address: &str, status: &Status) -> bool {
+async fn has_the_members_log(transport: &dyn Transport, member: &Member, address: &str, status: &Status) -> bool {
     let acknowledged = status.peers.iter().find(|peer| peer.node == member.node).map_or(0, |peer| peer.matched);
-    let reached = core.transport.reached_at(member.node);
-    let response = core.transport.ask_status(member.node, reached.as_deref().unwrap_or(address)).await;
+    let reached = transport.reached_at(member.node);
+    let response = transport.ask_status(member.node, reached.as_deref().unwrap_or(address)).await;
     response.is_ok_and(|theirs| {
         theirs.incarnation == member.incarnation && !theirs.has_failed() && theirs.last >= acknowledged
     })

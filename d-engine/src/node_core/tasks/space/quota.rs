@@ -5,8 +5,8 @@ use std::time::Duration;
 use d_engine_api::{Quota, Reason};
 use tokio::time::Instant;
 
-use crate::node_core::NodeCore;
 use crate::node_core::tasks::Rounds;
+use crate::view::View;
 
 /// The interval at which a node checks its own memory.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -22,21 +22,21 @@ pub(crate) async fn watch_own(mut rounds: Rounds) {
             let state = (quota.needs_attention(), quota.is_exceeded());
             if state != logged && Instant::now() >= quiet_until {
                 (logged, quiet_until) = (state, Instant::now() + LOG_INTERVAL);
-                log_quota(&node, quota);
+                log_quota(&node.view, quota);
             }
         }
     }
 }
 
-fn log_quota(node: &NodeCore, quota: Quota) {
+fn log_quota(view: &View, quota: Quota) {
     let text = match () {
         () if quota.is_exceeded() => Reason::from(quota).to_string(),
         () if quota.needs_attention() => format!("{quota}; writes that add data are accepted up to 100%"),
         () => format!("{quota}; writes are accepted"),
     };
     match quota.needs_attention() {
-        true => tracing::warn!(node = node.id(), "{text}"),
-        false => tracing::info!(node = node.id(), "{text}"),
+        true => tracing::warn!(node = view.node(), "{text}"),
+        false => tracing::info!(node = view.node(), "{text}"),
     }
-    node.view.events.note(text);
+    view.events.note(text);
 }
