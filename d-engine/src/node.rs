@@ -15,7 +15,6 @@ use d_engine_raft::NodeId;
 use tokio::sync::watch;
 
 use crate::lifecycle::shutdown::Shutdown;
-use crate::node_core::tasks::checks;
 use crate::node_core::{Committed, NodeCore, Service};
 use crate::util::fs::size_on_disk;
 use crate::view::Leadership;
@@ -316,7 +315,7 @@ impl Node {
     /// Same as [`remove`](Node::remove).
     pub async fn replace(&self, old: NodeId, node: NodeId, address: impl Into<String>) -> Result<Operated> {
         let address = address.into();
-        let promote = crate::node_core::tasks::membership::promotion::replaces_voter(self.core(), old, node).await?;
+        let promote = self.core().replaces_voter(old, node).await?;
         self.operate(Operation::Replace { old, node, address, promote }).await
     }
 
@@ -374,7 +373,7 @@ impl Node {
     /// # Cancel safety
     /// Dropping the future does not cancel the check.
     pub async fn verify(&self) -> Result<CheckReport> {
-        checks::verify(self.core()).await
+        self.core().verify().await
     }
 
     /// Takes a snapshot of this node's state, waits until it is durable, and returns the id of the last entry that it includes.

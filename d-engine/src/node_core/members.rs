@@ -143,56 +143,59 @@ fn best_level(own: Option<MemberLevel>, heard: impl Iterator<Item = MemberLevel>
     own.filter(|own| own.is_first_hand).or(witnessed).or(remembered).map(|known| known.level)
 }
 
-/// Asks a member for a fresh report, and enters it into the table.
-pub(crate) async fn fetch(node: &NodeCore, member: NodeId) -> Option<Arc<NodeReport>> {
-    let ask = async {
-        // Unlike `ask_report`, this connection stays open.
-        #[cfg(feature = "server")]
-        if let Some(connection) = node.transport.connection_to(member) {
-            return connection.report(Instant::now() + INTERVAL).await.ok();
+impl NodeCore {
+    /// Asks a member for a fresh report, and enters it into the table.
+    pub(crate) async fn fetch_report(&self, member: NodeId) -> Option<Arc<NodeReport>> {
+        let ask = async {
+            // Unlike `ask_report`, this connection stays open.
+            #[cfg(feature = "server")]
+            if let Some(connection) = self.transport.connection_to(member) {
+                return connection.report(Instant::now() + INTERVAL).await.ok();
+            }
+            self.transport.ask_report(member, &self.view.address_of(member)?).await.ok()
+        };
+        let is_member = |it: &NodeReport| {
+            it.status.node == member && [0, self.view.status().identity.cluster].contains(&it.status.cluster)
+        };
+        let report = Arc::new(ask.await.filter(is_member)?);
+        // A node that is still starting has not opened its stores, and one that is stopping has closed them.
+        if report.status.incarnation != 0 {
+            self.members.with(member, |known| {
+                let kept = known.facts.quota_bytes.filter(|_| report.failure_kind.is_some());
+                (known.facts.store_limits, known.facts.quota_bytes) =
+                    (report.store_limits, report.quota.map(|it| it.max_bytes).or(kept));
+                (known.report, known.is_current) = (Some((Arc::clone(&report), Instant::now())), true);
+            });
+            self.schedule_check(0);
         }
-        node.transport.ask_report(member, &node.view.address_of(member)?).await.ok()
-    };
-    let is_member = |it: &NodeReport| {
-        it.status.node == member && [0, node.view.status().identity.cluster].contains(&it.status.cluster)
-    };
-    let report = Arc::new(ask.await.filter(is_member)?);
-    // A node that is still starting has not opened its stores, and one that is stopping has closed them.
-    if report.status.incarnation != 0 {
-        node.members.with(member, |known| {
-            let kept = known.facts.quota_bytes.filter(|_| report.failure_kind.is_some());
-            (known.facts.store_limits, known.facts.quota_bytes) =
-                (report.store_limits, report.quota.map(|it| it.max_bytes).or(kept));
-            (known.report, known.is_current) = (Some((Arc::clone(&report), Instant::now())), true);
-        });
-        node.schedule_check(0);
+        Some(report)
     }
-    Some(report)
-}
 
-/// Asks the leader's active followers that have not reported since they connected.
-pub(crate) async fn confirm(node: &NodeCore) {
-    let status = node.view.status();
-    node.members.reconcile(&status);
-    let is_due = |peer: &&PeerStatus| node.is_active(peer) && !node.members.with(peer.node, |known| known.is_current);
-    join_all(status.peers.iter().filter(is_due).map(|peer| fetch(node, peer.node))).await;
-}
+    /// Asks the leader's active followers that have not reported since they connected.
+    pub(crate) async fn confirm_members(&self) {
+        let status = self.view.status();
+        self.members.reconcile(&status);
+        let is_due =
+            |peer: &&PeerStatus| self.is_active(peer) && !self.members.with(peer.node, |known| known.is_current);
+        join_all(status.peers.iter().filter(is_due).map(|peer| self.fetch_report(peer.node))).await;
+    }
 
-/// Ranks the voters that can take over from this node, if it leads: fit ones first, then by their logs, then by priority.
-pub(crate) fn successors(node: &NodeCore, status: &Status) -> Vec<PeerStatus> {
-    let mut peers = if status.leader == Some(status.node) { status.peers.clone() } else { Vec::new() };
-    peers.retain(|peer| peer.replicating && node.is_active(peer) && status.membership.is_voter(peer.node));
-    peers.sort_by_cached_key(|peer| {
-        node.members.with(peer.node, |known| {
-            let priority = known.report.as_ref().and_then(|(report, _)| report.leader_priority);
-            Reverse((
-                known.recent().is_none_or(is_fit),
-                peer.matched,
-                priority.unwrap_or(NodeReport::DEFAULT_LEADER_PRIORITY),
-            ))
-        })
-    });
-    peers
+    /// Ranks the voters that can take over from this node, if it leads: fit ones first, then by their logs, then by priority.
+    pub(crate) fn successors(&self, status: &Status) -> Vec<PeerStatus> {
+        let mut peers = if status.leader == Some(status.node) { status.peers.clone() } else { Vec::new() };
+        peers.retain(|peer| peer.replicating && self.is_active(peer) && status.membership.is_voter(peer.node));
+        peers.sort_by_cached_key(|peer| {
+            self.members.with(peer.node, |known| {
+                let priority = known.report.as_ref().and_then(|(report, _)| report.leader_priority);
+                Reverse((
+                    known.recent().is_none_or(is_fit),
+                    peer.matched,
+                    priority.unwrap_or(NodeReport::DEFAULT_LEADER_PRIORITY),
+                ))
+            })
+        });
+        peers
+    }
 }
 
 /// Whether a member could serve as the leader now.
@@ -237,7 +240,7 @@ pub(super) fn watch(node: &Arc<NodeCore>, dir: Option<OpenDirectory>) -> impl Fu
                 node.members
                     .with(member.node, |it| it.unreachable.is_none() && (!it.is_current || it.is_voter && asks_voters))
             });
-            join_all(others.iter().map(|member| fetch(&node, member.node))).await;
+            join_all(others.iter().map(|member| node.fetch_report(member.node))).await;
             let status = node.view.status();
             node.members.reconcile(&status);
             let (before, facts) = (stored.clone(), node.members.facts(&status));

@@ -25,7 +25,6 @@ use crate::apply::machine::MachineHandle;
 use crate::apply::read_pool::ReadPool;
 use crate::event_loop::{Applied, EventLoop, Kind, NotAccepted, Permit, Refusal};
 use crate::metrics::{Failure, StorageSizes, Work};
-use crate::node_core::tasks::revision_bump;
 use crate::snapshots::store::SnapshotStore;
 use crate::transport::{Attempt, Transport};
 use crate::util::clock::Clock;
@@ -185,7 +184,7 @@ impl NodeCore {
         let trace = spans::write(self.id(), command.len());
         let attempts = async move {
             let _permit = self.admit_write(command.len())?;
-            if revision_bump::awaits_jump(self) {
+            if self.awaits_jump() {
                 self.wait_until_loaded().await?;
             }
             let mut is_in_doubt = false;
@@ -320,7 +319,7 @@ impl NodeCore {
     /// Whether this node's own copy is as fresh as `mode` asks for without asking other nodes.
     fn is_fresh(&self, mode: ReadMode) -> bool {
         match mode {
-            _ if revision_bump::awaits_jump(self) => false,
+            _ if self.awaits_jump() => false,
             ReadMode::Local => self.has_state() && !self.snapshots.is_loading(),
             ReadMode::Lease => {
                 let index = self.view.lease.read_index(&*self.clock);
@@ -334,7 +333,7 @@ impl NodeCore {
     /// the lease if `by_lease` and there is one.
     pub(crate) async fn confirm_read(&self, by_lease: bool) -> Result<()> {
         let deadline = self.deadline();
-        if revision_bump::awaits_jump(self) {
+        if self.awaits_jump() {
             self.wait_until_loaded().await?;
         }
         loop {

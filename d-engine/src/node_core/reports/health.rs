@@ -4,7 +4,6 @@ use d_engine_api::admission::AccessState;
 use d_engine_raft::PeerStatus;
 
 use crate::node_core::NodeCore;
-use crate::node_core::tasks::revision_bump;
 
 impl NodeCore {
     /// Whether the node serves requests, and could complete a quorum now. Anyone may see the reason.
@@ -21,8 +20,7 @@ impl NodeCore {
             return Err(format!("node {} is shutting down", self.id()));
         }
         let catching_up = catching_up.map(|why| format!("node {} {why}", self.id()));
-        let readiness =
-            status.check_participates().and(catching_up.map_or_else(|| revision_bump::check_jumped(self), Err));
+        let readiness = status.check_participates().and(catching_up.map_or_else(|| self.check_jumped(), Err));
         // This stops a rolling restart before it has replaced every node that can run the application.
         let readiness = readiness.and_then(|()| self.app.as_ref().map_or(Ok(()), |app| app.check_not_retired()));
         // Probes need no token, so this is where an operator can see why clients are refused.

@@ -12,9 +12,6 @@ use d_engine_raft::{Change, ChangeError, NodeId, PeerStatus, Rejection, Status};
 use tokio::time::Instant;
 
 use crate::event_loop::Refusal;
-use crate::node_core::members;
-use crate::node_core::tasks::checks;
-use crate::node_core::tasks::membership::{addresses, promotion};
 use crate::node_core::{NodeCore, outcome_of_write};
 use crate::transport::Attempt;
 
@@ -50,7 +47,7 @@ impl NodeCore {
             match attempt {
                 Ok(Attempt::Done(mut done)) => {
                     done.will_vote |= matches!(operation, Operation::Replace { promote: true, .. });
-                    promotion::promote_later(self, &operation, term, done);
+                    self.promote_later(&operation, term, done);
                     return Ok(done);
                 }
                 Ok(Attempt::NotLeader) if forward == Forward::Never => return Err(self.not_leader()),
@@ -90,7 +87,7 @@ impl NodeCore {
             }
             Operation::Replace { old, node, address, promote } => {
                 let incarnation = self.probe(node, &address, &status, Some(old)).await?;
-                if promote && !addresses::will_be_vacated(self, &address, old, &status) {
+                if promote && !self.will_be_vacated(&address, old, &status) {
                     self.check_new_voter(node, &address, &status, Some(old))?;
                 }
                 let replace = Change::Replace { old, node, incarnation, address };
@@ -102,7 +99,7 @@ impl NodeCore {
             Operation::Move { node, address } => {
                 // Members that swap addresses share one until both have moved.
                 if let Err(taken) = self.check_new_voter(node, &address, &status, None) {
-                    if status.membership.is_voter(node) && !addresses::will_be_vacated(self, &address, node, &status) {
+                    if status.membership.is_voter(node) && !self.will_be_vacated(&address, node, &status) {
                         return Err(taken);
                     }
                     self.probe(node, &address, &status, None).await.map_err(|_| taken)?;
@@ -110,14 +107,14 @@ impl NodeCore {
                 Change::SetAddress { node, address }
             }
             Operation::Transfer { to } => return self.transfer(to, deadline).await,
-            Operation::Check => return checks::request_check(self),
+            Operation::Check => return self.request_check(),
             _ => {
                 let why = "this node does not support the requested operation".to_owned();
                 return Err(Reason::Unsupported { why }.into());
             }
         };
         if let Change::AddLearner { incarnation, .. } | Change::Replace { incarnation, .. } = change
-            && let Attempt::NotLeader = promotion::prepare_promotion(self, operation, incarnation, deadline).await?
+            && let Attempt::NotLeader = self.prepare_promotion(operation, incarnation, deadline).await?
         {
             return Ok(Attempt::NotLeader);
         }
@@ -141,7 +138,7 @@ impl NodeCore {
             return Ok(());
         }
         let Some(holder) = there.into_iter().find(|voter| Some(*voter) != leaving) else { return Ok(()) };
-        let advice = match addresses::whereabouts(self, holder, status) {
+        let advice = match self.whereabouts(holder, status) {
             Some(found) if found != address => {
                 format!("It now runs at {found}; if a voter that is down is listed there, start or remove that voter")
             }
@@ -231,7 +228,7 @@ impl NodeCore {
 
     /// Returns the voter that should take over when this node stops, if this node leads.
     pub(crate) fn successor(&self) -> Option<NodeId> {
-        members::successors(self, &self.view.status()).first().map(|peer| peer.node)
+        self.successors(&self.view.status()).first().map(|peer| peer.node)
     }
 }
 

@@ -15,7 +15,6 @@ use tokio::time::{Instant, timeout};
 
 use crate::NodeConfig;
 use crate::apply::access_floor::AccessFloor;
-use crate::node_core::tasks::revision_bump;
 use crate::node_core::{NodeCore, RETRY_INTERVAL};
 use crate::util::sync::lock;
 use crate::view::{Stall, is_named};
@@ -76,7 +75,7 @@ impl NodeCore {
     /// Fails while the state machine is loading a snapshot, because a read would block a runtime thread until it has finished.
     /// Also fails while a restored state awaits its jump.
     pub(crate) fn check_loaded(&self) -> Result<()> {
-        revision_bump::check_jumped(self).map_err(ClientError::unavailable)?;
+        self.check_jumped().map_err(ClientError::unavailable)?;
         if !self.snapshots.is_loading() {
             return Ok(());
         }
@@ -85,9 +84,9 @@ impl NodeCore {
 
     /// Waits until [`check_loaded`](NodeCore::check_loaded) passes, for at most the request timeout.
     pub(crate) async fn wait_until_loaded(&self) -> Result<()> {
-        if self.snapshots.is_loading() || revision_bump::awaits_jump(self) {
+        if self.snapshots.is_loading() || self.awaits_jump() {
             let loaded = async {
-                while self.snapshots.is_loading() || revision_bump::awaits_jump(self) {
+                while self.snapshots.is_loading() || self.awaits_jump() {
                     self.check_serves()?;
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }

@@ -12,7 +12,6 @@ use super::quota::adds_data;
 use super::store_limits::check_fits;
 use crate::host::room::Level;
 use crate::node_core::NodeCore;
-use crate::node_core::members;
 
 /// The bytes that deletions may copy into the history during one shortage, so that many small ones need no compaction in between.
 const SHORT_COPY_BYTES: u64 = 4 << 20;
@@ -28,7 +27,7 @@ impl NodeCore {
     /// The caller holds the reservation until the command is applied.
     pub(crate) async fn check_write(&self, command: &Bytes) -> Result<Option<Reservation<'_>>> {
         if !self.fits_every_store(command) {
-            members::confirm(self).await;
+            self.confirm_members().await;
             check_fits(command, self.is_known_to_speak_key_value(), self.store_limits())?;
         }
         self.check_space(command)?;

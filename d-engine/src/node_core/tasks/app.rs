@@ -67,8 +67,8 @@ pub(super) async fn fire_timers(node: Weak<NodeCore>) {
         let Some(app) = &node.app else { return };
         let has_more = match app.is_on_leader() {
             _ if !node.leads() => Ok(false),
-            true => execute_due(&node, app).await,
-            false => fire_due(&node, app, commands).await.map(|fired| fired == commands * MAX_TIMERS_FIRED),
+            true => node.execute_due(app).await,
+            false => node.fire_due(app, commands).await.map(|fired| fired == commands * MAX_TIMERS_FIRED),
         };
         let pause = match has_more {
             Ok(true) => {
@@ -89,37 +89,39 @@ pub(super) async fn fire_timers(node: Weak<NodeCore>) {
     }
 }
 
-/// Gives the executor the work that is due, and returns whether there was any.
-async fn execute_due(node: &NodeCore, app: &App) -> Result<bool> {
-    let task = match app.summary() {
-        Some(summary) if summary.migrating_from.is_some() => Task::Migrate,
-        Some(summary) if is_due(&*node.clock, app, summary.next_work_ms) => Task::Tidy,
-        _ => return Ok(false),
-    };
-    // A batch of slow timers can take longer than a request may.
-    match node.execute(app, task, None, node.deadline() + Duration::from_secs(3600)).await? {
-        Some(Attempt::Done(reply)) => outcome_of(reply).map(|(_, outcome)| outcome != KvOutcome::AppStale),
-        _ => Ok(false),
-    }
-}
-
-/// Proposes `commands` times to fire timers if one is due, and returns how many have fired.
-async fn fire_due(node: &NodeCore, app: &App, commands: usize) -> Result<usize> {
-    if !is_due(&*node.clock, app, node.local_status(app).await?.next_timer_ms) {
-        return Ok(0);
-    }
-    let command = KvCommand::AppFire { stamp: Stamp::default(), app: app.name.clone() }.encode();
-    let fires = (0..commands).map(|_| node.propose_until(command.clone(), Forward::Never, node.deadline()));
-    let mut total = 0;
-    for reply in join_all(fires).await {
-        if let (_, KvOutcome::AppFired { fired, failed, .. }) = outcome_of(reply?)? {
-            total += fired as usize;
-            if failed > 0 {
-                tracing::warn!(app = app.name, failed, "timers panicked or exceeded a limit, and had no effect");
-            }
+impl NodeCore {
+    /// Gives the executor the work that is due, and returns whether there was any.
+    async fn execute_due(&self, app: &App) -> Result<bool> {
+        let task = match app.summary() {
+            Some(summary) if summary.migrating_from.is_some() => Task::Migrate,
+            Some(summary) if is_due(&*self.clock, app, summary.next_work_ms) => Task::Tidy,
+            _ => return Ok(false),
+        };
+        // A batch of slow timers can take longer than a request may.
+        match self.execute(app, task, None, self.deadline() + Duration::from_secs(3600)).await? {
+            Some(Attempt::Done(reply)) => outcome_of(reply).map(|(_, outcome)| outcome != KvOutcome::AppStale),
+            _ => Ok(false),
         }
     }
-    Ok(total)
+
+    /// Proposes `commands` times to fire timers if one is due, and returns how many have fired.
+    async fn fire_due(&self, app: &App, commands: usize) -> Result<usize> {
+        if !is_due(&*self.clock, app, self.local_status(app).await?.next_timer_ms) {
+            return Ok(0);
+        }
+        let command = KvCommand::AppFire { stamp: Stamp::default(), app: app.name.clone() }.encode();
+        let fires = (0..commands).map(|_| self.propose_until(command.clone(), Forward::Never, self.deadline()));
+        let mut total = 0;
+        for reply in join_all(fires).await {
+            if let (_, KvOutcome::AppFired { fired, failed, .. }) = outcome_of(reply?)? {
+                total += fired as usize;
+                if failed > 0 {
+                    tracing::warn!(app = app.name, failed, "timers panicked or exceeded a limit, and had no effect");
+                }
+            }
+        }
+        Ok(total)
+    }
 }
 
 fn is_due(clock: &dyn Clock, app: &App, at_ms: Option<u64>) -> bool {

@@ -40,100 +40,102 @@ pub(crate) struct CheckRequest {
     arrived: Notify,
 }
 
-/// See [`Node::verify`](crate::Node::verify).
-pub(crate) async fn verify(node: &Arc<NodeCore>) -> Result<CheckReport> {
-    crate::node_core::reports::observing::observer(node)
-        .verify(|_| node.operate(Operation::Check, Forward::ToLeader))
-        .await
-}
-
-/// Handles [`Operation::Check`] on the leader.
-pub(crate) fn request_check(node: &NodeCore) -> Result<Attempt<Operated>> {
-    node.check_serves()?;
-    if let Some(why) = node.view.status().full {
-        return Err(ClientError::unavailable(format!("cannot start a check while writes are blocked: {why}")));
+impl NodeCore {
+    /// See [`Node::verify`](crate::Node::verify).
+    pub(crate) async fn verify(self: &Arc<Self>) -> Result<CheckReport> {
+        crate::node_core::reports::observing::observer(self)
+            .verify(|_| self.operate(Operation::Check, Forward::ToLeader))
+            .await
     }
-    let last = node.status().last;
-    node.check_request.is_pending.store(true, Ordering::SeqCst);
-    node.check_request.arrived.notify_one();
-    Ok(Attempt::Done(Operated::new(last)))
-}
 
-/// The term in which this node is the leader, if it is.
-fn term_as_leader(node: &NodeCore) -> Option<u64> {
-    let leadership = *node.view.leadership().borrow();
-    (leadership.leader == Some(node.id()) && node.events.takes_calls()).then_some(leadership.term)
-}
-
-/// Runs one check. `None`: this node is no longer the leader in `term`.
-async fn conduct_check(node: &NodeCore, term: u64) -> Option<()> {
-    let at = append_mark(node, &Mark::Check, term).await?;
-    let membership = node.view.status().membership;
-    let measured = join_all(membership.members.iter().map(|member| digest_of(node, member, at))).await;
-    let (digests, earlier): (Vec<_>, Vec<_>) = measured.into_iter().map(Option::unzip).unzip();
-    let (mut report, majority) = verdict::judge(&membership, &digests);
-    // A restart may have erased this node's own record of the previous check.
-    let previous = earlier.into_iter().flatten().flatten().max_by_key(|check| check.index);
-    if let Some(previous) = previous.filter(|_| majority.is_none()) {
-        verdict::keep_dispute(&mut report, &previous);
-    }
-    (report.index, report.at_ms) = (at.index, unix_time_ms());
-    if let Some(digest) = votes::confirmed(&membership, &digests) {
-        append_mark(node, &Mark::Confirmed { index: at.index, digest }, term).await?;
-    }
-    append_mark(node, &Mark::Verdict { report, majority }, term).await.map(drop)
-}
-
-/// Appends a mark, and retries while the leader is overloaded or tries to hand over.
-async fn append_mark(node: &NodeCore, mark: &Mark, term: u64) -> Option<LogId> {
-    while term_as_leader(node) == Some(term) {
-        if let Ok(reply) = node.events.mark(mark.encode())
-            && let Ok(at) = reply.await
-        {
-            return Some(at);
+    /// Handles [`Operation::Check`] on the leader.
+    pub(crate) fn request_check(&self) -> Result<Attempt<Operated>> {
+        self.check_serves()?;
+        if let Some(why) = self.view.status().full {
+            return Err(ClientError::unavailable(format!("cannot start a check while writes are blocked: {why}")));
         }
-        sleep(RETRY_INTERVAL).await;
+        let last = self.status().last;
+        self.check_request.is_pending.store(true, Ordering::SeqCst);
+        self.check_request.arrived.notify_one();
+        Ok(Attempt::Done(Operated::new(last)))
     }
-    None
-}
 
-/// Waits for a member's measurement at a check, for as long as the member makes progress towards it. Also returns
-/// the previous check that the member knows.
-async fn digest_of(node: &NodeCore, member: &Member, at: LogId) -> Option<(DigestReport, Option<CheckReport>)> {
-    let (mut pause, mut applied, mut progress_at) = (POLL_MIN, 0, Instant::now());
-    while term_as_leader(node) == Some(at.term) && progress_at.elapsed() < node.config.request_timeout() {
-        sleep(pause).await;
-        pause = POLL_MAX.min(pause * 3 / 2);
-        let Some(NodeReport { status, digest, check, .. }) = report_from(node, member).await else {
-            let peers = node.view.status().peers;
-            let is_connected = node.members.with(member.node, |known| known.unreachable.is_none());
-            if is_connected && peers.iter().any(|peer| peer.node == member.node && node.is_active(peer)) {
-                continue;
+    /// The term in which this node is the leader, if it is.
+    fn term_as_leader(&self) -> Option<u64> {
+        let leadership = *self.view.leadership().borrow();
+        (leadership.leader == Some(self.id()) && self.events.takes_calls()).then_some(leadership.term)
+    }
+
+    /// Runs one check. `None`: this node is no longer the leader in `term`.
+    async fn conduct_check(&self, term: u64) -> Option<()> {
+        let at = self.append_mark(&Mark::Check, term).await?;
+        let membership = self.view.status().membership;
+        let measured = join_all(membership.members.iter().map(|member| self.digest_of(member, at))).await;
+        let (digests, earlier): (Vec<_>, Vec<_>) = measured.into_iter().map(Option::unzip).unzip();
+        let (mut report, majority) = verdict::judge(&membership, &digests);
+        // A restart may have erased this node's own record of the previous check.
+        let previous = earlier.into_iter().flatten().flatten().max_by_key(|check| check.index);
+        if let Some(previous) = previous.filter(|_| majority.is_none()) {
+            verdict::keep_dispute(&mut report, &previous);
+        }
+        (report.index, report.at_ms) = (at.index, unix_time_ms());
+        if let Some(digest) = votes::confirmed(&membership, &digests) {
+            self.append_mark(&Mark::Confirmed { index: at.index, digest }, term).await?;
+        }
+        self.append_mark(&Mark::Verdict { report, majority }, term).await.map(drop)
+    }
+
+    /// Appends a mark, and retries while the leader is overloaded or tries to hand over.
+    async fn append_mark(&self, mark: &Mark, term: u64) -> Option<LogId> {
+        while self.term_as_leader() == Some(term) {
+            if let Ok(reply) = self.events.mark(mark.encode())
+                && let Ok(at) = reply.await
+            {
+                return Some(at);
             }
-            return None;
-        };
-        let has_progressed = match digest.filter(|digest| digest.index == at.index) {
-            Some(digest) if !digest.is_running => return Some((digest, check)),
-            Some(_) => status.failure.is_none(),
-            // A replica reports that it is hashing before it counts the entry as applied. This one has skipped the check.
-            None if status.applied >= at.index || status.has_failed() => return None,
-            None => std::mem::replace(&mut applied, status.applied) < status.applied,
-        };
-        if has_progressed {
-            progress_at = Instant::now();
+            sleep(RETRY_INTERVAL).await;
         }
+        None
     }
-    None
-}
 
-/// The report of a member, unless it is unreachable or another data directory responds at its address.
-pub(super) async fn report_from(node: &NodeCore, member: &Member) -> Option<NodeReport> {
-    if member.node == node.id() {
-        return Some(node.node_report());
+    /// Waits for a member's measurement at a check, for as long as the member makes progress towards it. Also returns
+    /// the previous check that the member knows.
+    async fn digest_of(&self, member: &Member, at: LogId) -> Option<(DigestReport, Option<CheckReport>)> {
+        let (mut pause, mut applied, mut progress_at) = (POLL_MIN, 0, Instant::now());
+        while self.term_as_leader() == Some(at.term) && progress_at.elapsed() < self.config.request_timeout() {
+            sleep(pause).await;
+            pause = POLL_MAX.min(pause * 3 / 2);
+            let Some(NodeReport { status, digest, check, .. }) = self.report_from(member).await else {
+                let peers = self.view.status().peers;
+                let is_connected = self.members.with(member.node, |known| known.unreachable.is_none());
+                if is_connected && peers.iter().any(|peer| peer.node == member.node && self.is_active(peer)) {
+                    continue;
+                }
+                return None;
+            };
+            let has_progressed = match digest.filter(|digest| digest.index == at.index) {
+                Some(digest) if !digest.is_running => return Some((digest, check)),
+                Some(_) => status.failure.is_none(),
+                // A replica reports that it is hashing before it counts the entry as applied. This one has skipped the check.
+                None if status.applied >= at.index || status.has_failed() => return None,
+                None => std::mem::replace(&mut applied, status.applied) < status.applied,
+            };
+            if has_progressed {
+                progress_at = Instant::now();
+            }
+        }
+        None
     }
-    let address = node.transport.reached_at(member.node).unwrap_or_else(|| member.address.clone());
-    let report = node.transport.ask_report(member.node, &address).await.ok()?;
-    ((report.status.node, report.status.incarnation) == (member.node, member.incarnation)).then_some(report)
+
+    /// The report of a member, unless it is unreachable or another data directory responds at its address.
+    pub(super) async fn report_from(&self, member: &Member) -> Option<NodeReport> {
+        if member.node == self.id() {
+            return Some(self.node_report());
+        }
+        let address = self.transport.reached_at(member.node).unwrap_or_else(|| member.address.clone());
+        let report = self.transport.ask_report(member.node, &address).await.ok()?;
+        ((report.status.node, report.status.incarnation) == (member.node, member.incarnation)).then_some(report)
+    }
 }
 
 /// Runs one check at a time while this node is the leader.
@@ -150,8 +152,8 @@ pub(super) async fn conduct_checks(node: Weak<NodeCore>) {
         }
         let is_requested = node.check_request.is_pending.swap(false, Ordering::SeqCst);
         let is_due = is_requested || interval.is_some_and(|interval| latest_at.elapsed() >= interval);
-        if let Some(term) = term_as_leader(&node).filter(|_| is_due)
-            && conduct_check(&node, term).await.is_some()
+        if let Some(term) = node.term_as_leader().filter(|_| is_due)
+            && node.conduct_check(term).await.is_some()
         {
             latest_at = Instant::now();
         }
@@ -179,7 +181,7 @@ pub(super) async fn check_after_restart(node: Weak<NodeCore>) {
             return;
         }
         // A node that is still joining would be reported as unchecked.
-        if node.has_state() && verify(&node).await.is_ok() {
+        if node.has_state() && node.verify().await.is_ok() {
             return;
         }
         pause = PAUSE_MAX.min(pause * 2);
@@ -196,7 +198,7 @@ pub(super) async fn check_copies(node: Weak<NodeCore>, interval: Duration) {
             pause *= 2;
             let Some(node) = node.upgrade().filter(|node| node.check_serves().is_ok()) else { return };
             let is_due = origin.borrow().copied_from.is_some() && node.has_state();
-            let is_checked = is_due && verify(&node).await.is_ok();
+            let is_checked = is_due && node.verify().await.is_ok();
             // A state machine without digests is never confirmed.
             if is_checked && node.view.maintenance().digest.is_some_and(|digest| digest.error.is_some()) {
                 break;

@@ -42,7 +42,7 @@ pub(super) async fn watch(rounds: Rounds) {
     while let Some(node) = rounds.after(INTERVAL).await {
         let status = node.view.status();
         blocked_since = status.full.is_some().then(|| blocked_since.unwrap_or_else(Instant::now));
-        let successors = members::successors(&node, &status);
+        let successors = node.successors(&status);
         if successors.is_empty() {
             race = None;
             continue;
@@ -53,29 +53,31 @@ pub(super) async fn watch(rounds: Rounds) {
             && node.applied() >= status.last.index
             && is_reader_late(&node.reads, node.app.as_ref(), late)
         {
-            probe_stores(&node);
+            node.probe_stores();
             probe_at = Instant::now() + stall_limit;
         }
         race.take_if(|race| node.applied() >= race.index);
         let race = race.get_or_insert_with(|| Race::new(status.commit, Instant::now()));
         // One failed write, such as during a reconnect, is not worth an election.
         let is_write_late = blocked_since.is_some_and(|since| since.elapsed() >= late);
-        if race.since.elapsed() < late && Obstacle::all_of(&node, is_write_late).iter().all(|it| *it == Obstacle::Lag) {
+        if race.since.elapsed() < late && node.obstacles_to_leading(is_write_late).iter().all(|it| *it == Obstacle::Lag)
+        {
             continue;
         }
 
         // Equal members get into trouble together, so an older report proves nothing.
-        let reports = join_all(successors.iter().map(|peer| members::fetch(&node, peer.node))).await;
+        let reports = join_all(successors.iter().map(|peer| node.fetch_report(peer.node))).await;
         let reports: Vec<&NodeReport> = reports.iter().flatten().map(|report| &**report).collect();
         reports.iter().for_each(|report| race.observe(report.status.node, report.status.applied, Instant::now()));
         let is_faster = |voter| node.applied() < race.index && race.is_won_by(voter, Instant::now(), stall_limit);
         // An obstacle that all voters share must not hide one that only the leader has.
-        let chosen = Obstacle::all_of(&node, is_write_late)
+        let chosen = node
+            .obstacles_to_leading(is_write_late)
             .into_iter()
             .find_map(|obstacle| choose(obstacle, &status, &reports, is_faster).map(|to| (to, obstacle)));
         if let Some((to, obstacle)) = chosen
             && node.view.status().term == status.term
-            && !hand_over(&node, to, obstacle).await
+            && !node.hand_over(to, obstacle).await
         {
             drop(node);
             tokio::time::sleep(TRANSFER_PAUSE).await;
@@ -83,18 +85,45 @@ pub(super) async fn watch(rounds: Rounds) {
     }
 }
 
-impl Obstacle {
-    fn all_of(node: &NodeCore, is_write_late: bool) -> Vec<Self> {
-        let threads = node.app.as_ref().and_then(|app| app.threads.as_ref());
-        let is_blocked = is_write_late && node.view.status().full.is_some();
+impl NodeCore {
+    fn obstacles_to_leading(&self, is_write_late: bool) -> Vec<Obstacle> {
+        let threads = self.app.as_ref().and_then(|app| app.threads.as_ref());
+        let is_blocked = is_write_late && self.view.status().full.is_some();
         let obstacles = [
-            (is_blocked || node.space_shortage().is_some()).then_some(Self::Storage),
-            threads.is_some_and(|threads| threads.check_executes().is_err()).then_some(Self::Application),
-            (node.view.stall().is_some() || node.catching_up().is_some()).then_some(Self::Lag),
+            (is_blocked || self.space_shortage().is_some()).then_some(Obstacle::Storage),
+            threads.is_some_and(|threads| threads.check_executes().is_err()).then_some(Obstacle::Application),
+            (self.view.stall().is_some() || self.catching_up().is_some()).then_some(Obstacle::Lag),
         ];
         obstacles.into_iter().flatten().collect()
     }
 
+    /// Makes every replica use its store, without changing any key. Requests that hang in a read append nothing to the log, so the
+    /// replicas could not be compared otherwise.
+    fn probe_stores(&self) {
+        if self.is_key_value {
+            // Only the time that each replica takes to apply it matters.
+            drop(self.events.propose_unbounded(KvCommand::Txn(KvTxn::default()).encode()));
+        }
+    }
+
+    /// Returns false if this node is still the leader.
+    async fn hand_over(&self, to: NodeId, obstacle: Obstacle) -> bool {
+        let node = self.id();
+        let why = obstacle.reason();
+        tracing::warn!(node, to, "this node is transferring leadership, because {why}");
+        let result = self.transfer(to, self.deadline()).await;
+        match &result {
+            Ok(Attempt::Done(_)) => {
+                self.view.events.note(format!("node {node} handed over to node {to}, because {why}"))
+            }
+            Ok(Attempt::NotLeader) => {}
+            Err(error) => tracing::warn!(node, to, %error, "cannot transfer leadership; will retry"),
+        }
+        result.is_ok()
+    }
+}
+
+impl Obstacle {
     fn reason(self) -> &'static str {
         match self {
             Self::Storage => "it cannot store more data",
@@ -108,15 +137,6 @@ impl Obstacle {
 fn is_reader_late(reads: &ReadPool, app: Option<&App>, late: Duration) -> bool {
     let threads = app.and_then(|app| app.threads.as_ref());
     reads.busy_for() >= late || threads.is_some_and(|threads| threads.jobs.busy_for() >= late)
-}
-
-/// Makes every replica use its store, without changing any key. Requests that hang in a read append nothing to the log, so the
-/// replicas could not be compared otherwise.
-fn probe_stores(node: &NodeCore) {
-    if node.is_key_value {
-        // Only the time that each replica takes to apply it matters.
-        drop(node.events.propose_unbounded(KvCommand::Txn(KvTxn::default()).encode()));
-    }
 }
 
 /// Returns the first voter that can serve, if it can also be elected. A failed election would stop the reads too.
@@ -141,20 +161,6 @@ fn choose(
     let mut able = healthy.chain(reports.iter().filter(|report| is_fallback(report))).map(|report| report.status.node);
     able.find(|voter| obstacle != Obstacle::Lag || is_faster(*voter))
         .filter(|_| has_quorum(&status.membership, can_store))
-}
-
-/// Returns false if this node is still the leader.
-async fn hand_over(core: &NodeCore, to: NodeId, obstacle: Obstacle) -> bool {
-    let node = core.id();
-    let why = obstacle.reason();
-    tracing::warn!(node, to, "this node is transferring leadership, because {why}");
-    let result = core.transfer(to, core.deadline()).await;
-    match &result {
-        Ok(Attempt::Done(_)) => core.view.events.note(format!("node {node} handed over to node {to}, because {why}")),
-        Ok(Attempt::NotLeader) => {}
-        Err(error) => tracing::warn!(node, to, %error, "cannot transfer leadership; will retry"),
-    }
-    result.is_ok()
 }
 
 /// Measures how long the voters take to apply a committed entry, until the leader has applied it.

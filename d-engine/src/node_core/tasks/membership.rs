@@ -4,7 +4,7 @@ pub(crate) mod addresses;
 pub(crate) mod identity;
 pub(super) mod priority;
 mod problems;
-pub(crate) mod promotion;
+mod promotion;
 pub(crate) mod standing;
 
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub(super) async fn watch(rounds: Rounds, every: Duration) {
         if status.failure.is_some() {
             node.end_watches();
         }
-        addresses::follow_addresses(&node, &status).await;
-        promotion::resume_promotions(&node).await;
+        node.follow_addresses(&status).await;
+        node.resume_promotions().await;
     }
 }

@@ -57,7 +57,7 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
     node.spawn(handover::watch(rounds()));
     node.spawn(quota::watch_own(rounds()));
     node.spawn(members::watch(node, dir.clone()));
-    if revision_bump::awaits_jump(node) {
+    if node.awaits_jump() {
         node.spawn(revision_bump::jump(rounds()));
     }
     if node.app.is_some() {

@@ -26,28 +26,30 @@ const SHORT_STEP_MICROS: u64 = 20;
 const JUMP_WITHOUT_CLOCK: u64 = 1_000_000_000;
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Whether clients must wait for the jump.
-pub(crate) fn awaits_jump(node: &NodeCore) -> bool {
-    node.awaits_jump.load(Ordering::Acquire) && revision_before_jump(node).is_some()
-}
-
-/// Why the node serves no client, if it awaits the jump.
-pub(crate) fn check_jumped(node: &NodeCore) -> Result<(), String> {
-    if !awaits_jump(node) {
-        return Ok(());
+impl NodeCore {
+    /// Whether clients must wait for the jump.
+    pub(crate) fn awaits_jump(&self) -> bool {
+        self.awaits_jump.load(Ordering::Acquire) && self.revision_before_jump().is_some()
     }
-    Err(format!(
-        "node {} was restored, and serves no requests until a leader has moved the revision forward; start a \
-         majority of the restored members",
-        node.id()
-    ))
-}
 
-#[cold]
-fn revision_before_jump(node: &NodeCore) -> Option<u64> {
-    let counts = node.machine.ask(|machine| machine.key_value_counts()).flatten()?;
-    node.awaits_jump.fetch_and(counts.awaits_jump, Ordering::Release);
-    counts.awaits_jump.then_some(counts.revision)
+    /// Why the node serves no client, if it awaits the jump.
+    pub(crate) fn check_jumped(&self) -> Result<(), String> {
+        if !self.awaits_jump() {
+            return Ok(());
+        }
+        Err(format!(
+            "node {} was restored, and serves no requests until a leader has moved the revision forward; start a \
+             majority of the restored members",
+            self.id()
+        ))
+    }
+
+    #[cold]
+    fn revision_before_jump(&self) -> Option<u64> {
+        let counts = self.machine.ask(|machine| machine.key_value_counts()).flatten()?;
+        self.awaits_jump.fetch_and(counts.awaits_jump, Ordering::Release);
+        counts.awaits_jump.then_some(counts.revision)
+    }
 }
 
 fn jump_from(config: &NodeConfig, clock: &dyn Clock, revision: u64) -> KvCommand {
@@ -90,7 +92,7 @@ fn short_scale(now: Duration) -> Option<u64> {
 pub(super) async fn jump(mut rounds: Rounds) {
     while let Some(node) = rounds.every(CHECK_INTERVAL).await {
         let Ok(events) = node.serving() else { return };
-        let Some(revision) = revision_before_jump(&node) else { return };
+        let Some(revision) = node.revision_before_jump() else { return };
         if node.view.leader() == Some(node.id()) {
             let command = jump_from(&node.config, &*node.clock, revision);
             let reply = events.propose(command.encode(), node.deadline()).map(|sent| sent.reply());

@@ -10,7 +10,6 @@ use futures_util::future::join_all;
 
 use super::App;
 use crate::node_core::NodeCore;
-use crate::node_core::members;
 use crate::transport::Attempt;
 
 /// What each member runs. The version is 0 if it lacks the application.
@@ -105,7 +104,7 @@ impl NodeCore {
         let build_of = async |node: NodeId| {
             let report = match node == self.id() {
                 true => self.app_report(),
-                false => members::fetch(self, node).await.ok_or(node)?.app.clone(),
+                false => self.fetch_report(node).await.ok_or(node)?.app.clone(),
             };
             Ok((node, app.build_in(report)))
         };

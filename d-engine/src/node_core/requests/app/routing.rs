@@ -183,7 +183,7 @@ impl NodeCore {
     async fn stamp(&self, app: &App, deadline: Instant) -> Result<Stamp> {
         let time_ms = match clocks::agreed_time_ms(&*self.clock, app) {
             Some(time_ms) => time_ms,
-            None => before(deadline, || clocks::agree_on_time(self, app)).await?,
+            None => before(deadline, || self.agree_on_time(app)).await?,
         };
         let (key, counter) = &app.seeds;
         Ok(Stamp::new(

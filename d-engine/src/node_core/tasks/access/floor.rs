@@ -23,7 +23,7 @@ pub(crate) async fn establish(mut rounds: Rounds) {
     let mut has_learned = false;
     while let Some(node) = rounds.every(INTERVAL).await.filter(|node| node.access_state() != AccessState::Current) {
         match node.view.leader() {
-            Some(leader) if leader != node.id() && !has_learned => has_learned = learn_floor(&node, leader).await,
+            Some(leader) if leader != node.id() && !has_learned => has_learned = node.learn_access_floor(leader).await,
             // An error: the next round tries again.
             Some(_) => _ = node.confirm_read(false).await,
             None => {}
@@ -31,25 +31,27 @@ pub(crate) async fn establish(mut rounds: Rounds) {
     }
 }
 
-/// Returns whether the floor is known now.
-async fn learn_floor(node: &NodeCore, leader: NodeId) -> bool {
-    let (floor, cluster) = (Arc::clone(&node.availability.access_floor), node.view.status().identity.cluster);
-    if matches!(floor.awaited(), Floor::At { cluster: of, .. } if of == cluster) {
-        return true;
+impl NodeCore {
+    /// Returns whether the floor is known now.
+    async fn learn_access_floor(&self, leader: NodeId) -> bool {
+        let (floor, cluster) = (Arc::clone(&self.availability.access_floor), self.view.status().identity.cluster);
+        if matches!(floor.awaited(), Floor::At { cluster: of, .. } if of == cluster) {
+            return true;
+        }
+        let Some((is_on, at)) = self.access_at(leader).await.filter(|_| cluster != 0) else { return false };
+        spawn_blocking(move || floor.learn(cluster, is_on.then_some(at))).await.is_ok()
     }
-    let Some((is_on, at)) = access_at(node, leader).await.filter(|_| cluster != 0) else { return false };
-    spawn_blocking(move || floor.learn(cluster, is_on.then_some(at))).await.is_ok()
-}
 
-/// Returns whether access control is on, and the entry as of which that holds.
-async fn access_at(node: &NodeCore, leader: NodeId) -> Option<(bool, LogId)> {
-    let level = node.members.greeted_level(leader);
-    if level.is_some_and(|level| level < KvCommand::Access(AccessChange::Off).feature_level()) {
-        return Some((false, LogId::default()));
-    }
-    let reply = node.transport.read(leader, KvQuery::Access.encode(), Instant::now() + node.silence_max()).await?;
-    match answer_of(reply).ok()? {
-        (at, KvAnswer::Access { is_on, .. }) => Some((is_on, at)),
-        _ => None,
+    /// Returns whether access control is on, and the entry as of which that holds.
+    async fn access_at(&self, leader: NodeId) -> Option<(bool, LogId)> {
+        let level = self.members.greeted_level(leader);
+        if level.is_some_and(|level| level < KvCommand::Access(AccessChange::Off).feature_level()) {
+            return Some((false, LogId::default()));
+        }
+        let reply = self.transport.read(leader, KvQuery::Access.encode(), Instant::now() + self.silence_max()).await?;
+        match answer_of(reply).ok()? {
+            (at, KvAnswer::Access { is_on, .. }) => Some((is_on, at)),
+            _ => None,
+        }
     }
 }

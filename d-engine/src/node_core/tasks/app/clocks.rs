@@ -15,7 +15,6 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
 use crate::node_core::NodeCore;
-use crate::node_core::members;
 use crate::node_core::requests::app::{App, Shared};
 use crate::node_core::tasks::Rounds;
 use crate::util::clock::{Clock, milliseconds};
@@ -58,54 +57,57 @@ pub(crate) fn agreed_time_ms(clock: &dyn Clock, app: &App) -> Option<u64> {
     (agreeing >= known.needed?).then_some(time_ms)
 }
 
-/// Reads the other clocks again, and returns the wall-clock time if they agree with it.
-pub(crate) async fn agree_on_time(core: &NodeCore, app: &App) -> Result<u64> {
-    let measure = async {
-        measure_clocks(core, app, true).await;
-        Ok(())
-    };
-    app.clocks.measuring.run(measure).await?;
-    if let Some(time_ms) = agreed_time_ms(&*core.clock, app) {
-        return Ok(time_ms);
-    }
-    let own = offset_ms(&*core.clock, wall_ms(&*core.clock));
-    let known = read_lock(&app.clocks.known);
-    let skews = known.offsets_ms.iter().map(|(node, theirs)| (node, skew_ms(own, *theirs)));
-    let skews: Vec<_> = skews
-        .filter(|(_, skew_ms)| *skew_ms > SKEW_MAX_MS)
-        .map(|(node, skew_ms)| format!("from node {node} by {} s", skew_ms.div_ceil(1000)))
-        .collect();
-    if skews.is_empty() {
-        return Err(ClientError::unavailable("the leader cannot read the clocks of a majority of the voters"));
-    }
-    let why = format!(
-        "the clock of the leader, node {}, differs {}; application commands require a majority of the voters within \
-         {} s of the leader, so correct the clocks or transfer the leadership",
-        core.id(),
-        skews.join(" and "),
-        SKEW_MAX_MS / 1000
-    );
-    Err(AppError::ClockSkew { why }.into())
-}
-
-/// With `is_urgent`, returns as soon as enough voters agree, without waiting for one that is down.
-async fn measure_clocks(core: &NodeCore, app: &App, is_urgent: bool) {
-    let members = core.view.status().membership.members;
-    let voters = members.iter().filter(|member| member.kind != MemberKind::Learner).map(|member| member.node);
-    let others: Vec<_> = voters.filter(|node| *node != core.id()).collect();
-    {
-        let mut known = write_lock(&app.clocks.known);
-        known.needed = Some(others.len().div_ceil(2));
-        known.offsets_ms.retain(|node, _| others.contains(node));
-    }
-    let mut reports = FuturesUnordered::from_iter(others.into_iter().map(|node| members::fetch(core, node)));
-    while let Some(report) = reports.next().await {
-        if let Some((node, theirs)) = report.and_then(|report| Some((report.status.node, report.app.as_ref()?.time_ms)))
-        {
-            write_lock(&app.clocks.known).offsets_ms.insert(node, offset_ms(&*core.clock, theirs));
+impl NodeCore {
+    /// Reads the other clocks again, and returns the wall-clock time if they agree with it.
+    pub(crate) async fn agree_on_time(&self, app: &App) -> Result<u64> {
+        let measure = async {
+            self.measure_clocks(app, true).await;
+            Ok(())
+        };
+        app.clocks.measuring.run(measure).await?;
+        if let Some(time_ms) = agreed_time_ms(&*self.clock, app) {
+            return Ok(time_ms);
         }
-        if is_urgent && agreed_time_ms(&*core.clock, app).is_some() {
-            return;
+        let own = offset_ms(&*self.clock, wall_ms(&*self.clock));
+        let known = read_lock(&app.clocks.known);
+        let skews = known.offsets_ms.iter().map(|(node, theirs)| (node, skew_ms(own, *theirs)));
+        let skews: Vec<_> = skews
+            .filter(|(_, skew_ms)| *skew_ms > SKEW_MAX_MS)
+            .map(|(node, skew_ms)| format!("from node {node} by {} s", skew_ms.div_ceil(1000)))
+            .collect();
+        if skews.is_empty() {
+            return Err(ClientError::unavailable("the leader cannot read the clocks of a majority of the voters"));
+        }
+        let why = format!(
+            "the clock of the leader, node {}, differs {}; application commands require a majority of the voters within \
+             {} s of the leader, so correct the clocks or transfer the leadership",
+            self.id(),
+            skews.join(" and "),
+            SKEW_MAX_MS / 1000
+        );
+        Err(AppError::ClockSkew { why }.into())
+    }
+
+    /// With `is_urgent`, returns as soon as enough voters agree, without waiting for one that is down.
+    async fn measure_clocks(&self, app: &App, is_urgent: bool) {
+        let members = self.view.status().membership.members;
+        let voters = members.iter().filter(|member| member.kind != MemberKind::Learner).map(|member| member.node);
+        let others: Vec<_> = voters.filter(|node| *node != self.id()).collect();
+        {
+            let mut known = write_lock(&app.clocks.known);
+            known.needed = Some(others.len().div_ceil(2));
+            known.offsets_ms.retain(|node, _| others.contains(node));
+        }
+        let mut reports = FuturesUnordered::from_iter(others.into_iter().map(|node| self.fetch_report(node)));
+        while let Some(report) = reports.next().await {
+            if let Some((node, theirs)) =
+                report.and_then(|report| Some((report.status.node, report.app.as_ref()?.time_ms)))
+            {
+                write_lock(&app.clocks.known).offsets_ms.insert(node, offset_ms(&*self.clock, theirs));
+            }
+            if is_urgent && agreed_time_ms(&*self.clock, app).is_some() {
+                return;
+            }
         }
     }
 }
@@ -135,7 +137,7 @@ pub(crate) async fn watch(mut rounds: Rounds) {
     while let Some(node) = rounds.every(MEASURE_INTERVAL).await {
         let Some(app) = &node.app else { return };
         if node.leads() {
-            measure_clocks(&node, app, false).await;
+            node.measure_clocks(app, false).await;
         } else {
             *write_lock(&app.clocks.known) = Known::default();
         }

@@ -13,7 +13,6 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::{sleep, timeout};
 
 use crate::node_core::NodeCore;
-use crate::node_core::members;
 use crate::node_core::requests::app::sandbox::{CHECK_INTERVAL, Sandbox};
 use crate::node_core::requests::app::worker::{Desk, Proposed, Worker};
 use crate::node_core::requests::app::{App, Threads};
@@ -104,10 +103,10 @@ impl Supervisor<'_> {
         let (Self { node, app, threads }, mut leadership) = (self, self.node.view.leadership());
         let limit = Duration::from_millis(node.config.limits.app_command_timeout_ms);
         // The executor cannot wait for a report.
-        members::confirm(node).await;
+        node.confirm_members().await;
         let mut alive = Vec::new();
         if app.summary().is_some_and(|summary| summary.suspects_crash) {
-            let reports = join_all(node.view.status().peers.iter().map(|peer| members::fetch(node, peer.node))).await;
+            let reports = join_all(node.view.status().peers.iter().map(|peer| node.fetch_report(peer.node))).await;
             alive.extend(reports.into_iter().filter_map(|report| Some(report?.app.as_ref()?.process)));
         }
         let has_no_predecessor = app.installed_in_term.load(Ordering::Relaxed) == term;

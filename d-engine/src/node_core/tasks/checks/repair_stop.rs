@@ -14,7 +14,6 @@ use crate::damage::{Damage, Marker, REREAD_INTERVAL, space_advice};
 use crate::data_dir::quarantine::{check_limit, has_room};
 use crate::event_loop::EventLoop;
 use crate::node_core::NodeCore;
-use crate::node_core::tasks::checks;
 use crate::util::threads::spawn_blocking;
 use crate::view::View;
 
@@ -39,53 +38,65 @@ enum Obstacle {
     Blocked(String),
 }
 
-/// Stops the node for the repair of `damage`, unless that would do harm. Returns what happens next, for the operator.
-pub(crate) async fn stop_for_repair(core: &Arc<NodeCore>, damage: Damage, why: String, rebuild: Rebuild) -> String {
-    let (node, snapshots) = (Arc::clone(core), Arc::clone(&core.snapshots));
-    // A checkpoint shares the damaged files.
-    let has_checkpoint = spawn_blocking(move || snapshots.has_checkpoint()).await.unwrap_or(false);
-    let rebuild = if has_checkpoint { Rebuild::Impossible } else { rebuild };
-    let Some(obstacle) = obstacle(core, damage, &why, rebuild).await else {
-        if let Some(to) = core.successor() {
-            // If this fails, the others elect a leader.
-            let _ = core.transfer(to, Instant::now() + core.silence_max()).await;
-        }
-        let _ = spawn_blocking(move || node.events.report_damage(damage, why)).await;
-        return "The node stops, and repairs itself when it starts again".to_owned();
-    };
-    let (obstacle, defers) = match obstacle {
-        Obstacle::Needed(obstacle) => (obstacle.to_owned(), rebuild != Rebuild::Impossible),
-        Obstacle::Blocked(obstacle) => (obstacle, false),
-    };
-    let defer = move || defers && node.events.journal().defer_rebuild(&why).is_ok();
-    let is_deferred = spawn_blocking(defer).await.unwrap_or(false) && core.config.repair.automatic;
-    let restart = if is_deferred { ". To rebuild its state now, restart the node" } else { "" };
-    format!("The node keeps running without a repair, because {obstacle}{restart}")
-}
+impl NodeCore {
+    /// Stops the node for the repair of `damage`, unless that would do harm. Returns what happens next, for the operator.
+    pub(crate) async fn stop_for_repair(self: &Arc<Self>, damage: Damage, why: String, rebuild: Rebuild) -> String {
+        let (node, snapshots) = (Arc::clone(self), Arc::clone(&self.snapshots));
+        // A checkpoint shares the damaged files.
+        let has_checkpoint = spawn_blocking(move || snapshots.has_checkpoint()).await.unwrap_or(false);
+        let rebuild = if has_checkpoint { Rebuild::Impossible } else { rebuild };
+        let Some(obstacle) = self.obstacle_to_repair(damage, &why, rebuild).await else {
+            if let Some(to) = self.successor() {
+                // If this fails, the others elect a leader.
+                let _ = self.transfer(to, Instant::now() + self.silence_max()).await;
+            }
+            let _ = spawn_blocking(move || node.events.report_damage(damage, why)).await;
+            return "The node stops, and repairs itself when it starts again".to_owned();
+        };
+        let (obstacle, defers) = match obstacle {
+            Obstacle::Needed(obstacle) => (obstacle.to_owned(), rebuild != Rebuild::Impossible),
+            Obstacle::Blocked(obstacle) => (obstacle, false),
+        };
+        let defer = move || defers && node.events.journal().defer_rebuild(&why).is_ok();
+        let is_deferred = spawn_blocking(defer).await.unwrap_or(false) && self.config.repair.automatic;
+        let restart = if is_deferred { ". To rebuild its state now, restart the node" } else { "" };
+        format!("The node keeps running without a repair, because {obstacle}{restart}")
+    }
 
-async fn obstacle(core: &Arc<NodeCore>, damage: Damage, why: &str, rebuild: Rebuild) -> Option<Obstacle> {
-    let (node, cause) = (Arc::clone(core), why.to_owned());
-    if let Ok(Some(obstacle)) = spawn_blocking(move || local_obstacle(&node.config, &node.view, damage, &cause)).await {
-        return Some(Obstacle::Blocked(obstacle));
+    async fn obstacle_to_repair(self: &Arc<Self>, damage: Damage, why: &str, rebuild: Rebuild) -> Option<Obstacle> {
+        let (node, cause) = (Arc::clone(self), why.to_owned());
+        if let Ok(Some(obstacle)) =
+            spawn_blocking(move || local_obstacle(&node.config, &node.view, damage, &cause)).await
+        {
+            return Some(Obstacle::Blocked(obstacle));
+        }
+        let membership = self.view.status().membership;
+        if membership.voters().chain(membership.old_voters()).all(|voter| voter == self.id()) {
+            // Waiting gains nothing, because no other voter will ever take over.
+            let needed = (rebuild != Rebuild::Verified).then_some(Obstacle::Needed("it is the only voter"));
+            return dispute(&self.view).or(needed);
+        }
+        // The damage is published first. Of two nodes that want to stop, one then sees the other's damage or its failure.
+        if self.view.maintenance().scrub.is_none_or(|scrub| scrub.damage.is_none()) {
+            self.view.note_damage(Some(why.to_owned()));
+        }
+        let commit = self.view.status().commit;
+        sleep(2 * self.silence_max()).await;
+        let membership = self.view.status().membership;
+        let others = membership.members.iter().filter(|member| member.node != self.id());
+        let healthy = join_all(others.map(|member| self.id_if_healthy(member, commit))).await;
+        let healthy: Vec<_> = healthy.into_iter().flatten().collect();
+        let needed = Obstacle::Needed("the other voters have no healthy majority");
+        dispute(&self.view).or((!is_majority(&membership, &healthy)).then_some(needed))
     }
-    let membership = core.view.status().membership;
-    if membership.voters().chain(membership.old_voters()).all(|voter| voter == core.id()) {
-        // Waiting gains nothing, because no other voter will ever take over.
-        let needed = (rebuild != Rebuild::Verified).then_some(Obstacle::Needed("it is the only voter"));
-        return dispute(&core.view).or(needed);
+
+    /// Returns the member's id if it has the entries up to `commit` and will keep running. Damaged nodes stop in the order of their ids.
+    async fn id_if_healthy(&self, member: &Member, commit: u64) -> Option<u64> {
+        let NodeReport { status, scrub, .. } = self.report_from(member).await?;
+        let stops_first = member.node < self.id() && scrub.is_some_and(|scrub| scrub.damage.is_some());
+        let works = status.failure.is_none() && status.leader.is_some() && status.last >= commit;
+        (works && !stops_first).then_some(member.node)
     }
-    // The damage is published first. Of two nodes that want to stop, one then sees the other's damage or its failure.
-    if core.view.maintenance().scrub.is_none_or(|scrub| scrub.damage.is_none()) {
-        core.view.note_damage(Some(why.to_owned()));
-    }
-    let commit = core.view.status().commit;
-    sleep(2 * core.silence_max()).await;
-    let membership = core.view.status().membership;
-    let others = membership.members.iter().filter(|member| member.node != core.id());
-    let healthy = join_all(others.map(|member| if_healthy(core, member, commit))).await;
-    let healthy: Vec<_> = healthy.into_iter().flatten().collect();
-    let needed = Obstacle::Needed("the other voters have no healthy majority");
-    dispute(&core.view).or((!is_majority(&membership, &healthy)).then_some(needed))
 }
 
 /// While the replicas differ without a majority, this one may be the only correct one.
@@ -104,14 +115,6 @@ fn local_obstacle(config: &NodeConfig, view: &View, damage: Damage, why: &str) -
         .then(|| format!("the disk has no room for a second copy of the data. {}", space_advice(dir)))
 }
 
-/// Returns the member's id if it has the entries up to `commit` and will keep running. Damaged nodes stop in the order of their ids.
-async fn if_healthy(core: &NodeCore, member: &Member, commit: u64) -> Option<u64> {
-    let NodeReport { status, scrub, .. } = checks::report_from(core, member).await?;
-    let stops_first = member.node < core.id() && scrub.is_some_and(|scrub| scrub.damage.is_some());
-    let works = status.failure.is_none() && status.leader.is_some() && status.last >= commit;
-    (works && !stops_first).then_some(member.node)
-}
-
 /// Has the state checked again after a check could not read it, and stops the node if the damage lasts.
 pub(crate) async fn watch_unreadable_state(node: Weak<NodeCore>) {
     let Some(view) = node.upgrade().map(|node| Arc::clone(&node.view)) else { return };
@@ -122,10 +125,10 @@ pub(crate) async fn watch_unreadable_state(node: Weak<NodeCore>) {
             pause = RETRY_MAX.min(pause * 2);
             let Some(node) = node.upgrade().filter(|node| node.check_serves().is_ok()) else { return };
             // Whatever the verdict, only this replica's measurement matters.
-            let _ = checks::verify(&node).await;
+            let _ = node.verify().await;
             if let Some((_, error)) = view.unreadable_state().filter(|(index, _)| *index > seen_at) {
                 let why = format!("a consistency check cannot read the state: {error}");
-                let remedy = stop_for_repair(&node, Damage::State, why.clone(), Rebuild::Unverified).await;
+                let remedy = node.stop_for_repair(Damage::State, why.clone(), Rebuild::Unverified).await;
                 reported = Some(format!("{why}. {remedy}"));
                 view.note_damage(reported.clone());
             }

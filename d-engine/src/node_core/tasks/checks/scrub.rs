@@ -24,7 +24,6 @@ use super::repair_stop::{RETRY_MAX, Rebuild};
 use crate::damage::{Damage, Method, is_damage, unless_panic};
 use crate::disk::hard_state::RememberedMeta;
 use crate::node_core::NodeCore;
-use crate::node_core::tasks::checks::repair_stop;
 use crate::util::threads::spawn;
 
 /// The first scrub comes early, so that a node that is restarted daily is scrubbed too.
@@ -154,7 +153,7 @@ impl Scrub {
         };
         match (node.config.repair.automatic, has_peers) {
             (true, _) if has_peers || rebuild != Rebuild::Impossible => {
-                self.wait_for(async move { repair_stop::stop_for_repair(&node, damage, why, rebuild).await })
+                self.wait_for(async move { node.stop_for_repair(damage, why, rebuild).await })
             }
             (_, true) => {
                 Ok("Set repair.automatic = true and restart the node, or replace it with `d-engine member replace`"

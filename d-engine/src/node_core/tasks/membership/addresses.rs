@@ -61,40 +61,77 @@ impl Addresses {
     }
 }
 
-/// Changes the membership's addresses of members that are elsewhere.
-pub(crate) async fn follow_addresses(core: &Arc<NodeCore>, status: &Status) {
-    let leads = status.leader == Some(status.node);
-    if leads {
-        let said = lock(&core.addresses).said.clone();
-        let own =
-            core.config.node.advertise.clone().map(|address| (status.node, (status.identity.incarnation, address)));
-        for (node, (incarnation, address)) in said.into_iter().chain(own) {
-            let member = status.membership.member(node).filter(|member| member.incarnation == incarnation);
-            if let Some(member) = member.filter(|member| member.address != address)
-                && (node == status.node || has_the_members_log(&*core.transport, member, &address, status).await)
+impl NodeCore {
+    /// Changes the membership's addresses of members that are elsewhere.
+    pub(crate) async fn follow_addresses(self: &Arc<Self>, status: &Status) {
+        let leads = status.leader == Some(status.node);
+        if leads {
+            let said = lock(&self.addresses).said.clone();
+            let own =
+                self.config.node.advertise.clone().map(|address| (status.node, (status.identity.incarnation, address)));
+            for (node, (incarnation, address)) in said.into_iter().chain(own) {
+                let member = status.membership.member(node).filter(|member| member.incarnation == incarnation);
+                if let Some(member) = member.filter(|member| member.address != address)
+                    && (node == status.node || has_the_members_log(&*self.transport, member, &address, status).await)
+                {
+                    self.move_member(node, address, leads).await;
+                }
+            }
+        }
+        // The leader looks for every member, and every member for the leader.
+        let others = status.membership.members.iter().filter(|member| member.node != status.node);
+        for member in others.filter(|member| leads || status.leader == Some(member.node)) {
+            let is_as_said = lock(&self.addresses).is_as_said(member);
+            let found = self
+                .transport
+                .reached_at(member.node)
+                .filter(|found| !is_as_said && is_elsewhere(&member.address, found));
+            let found = match found {
+                Some(found) if !answers_at_its_address(&*self.transport, member).await => found,
+                _ => {
+                    lock(&self.addresses).found.remove(&member.node);
+                    continue;
+                }
+            };
+            if lock(&self.addresses).is_settled(member.node, &found)
+                && has_the_members_log(&*self.transport, member, &found, status).await
             {
-                move_member(core, node, address, leads).await;
+                self.move_member(member.node, found, leads).await;
             }
         }
     }
-    // The leader looks for every member, and every member for the leader.
-    let others = status.membership.members.iter().filter(|member| member.node != status.node);
-    for member in others.filter(|member| leads || status.leader == Some(member.node)) {
-        let is_as_said = lock(&core.addresses).is_as_said(member);
-        let found =
-            core.transport.reached_at(member.node).filter(|found| !is_as_said && is_elsewhere(&member.address, found));
-        let found = match found {
-            Some(found) if !answers_at_its_address(&*core.transport, member).await => found,
-            _ => {
-                lock(&core.addresses).found.remove(&member.node);
-                continue;
+
+    async fn move_member(self: &Arc<Self>, node: NodeId, address: String, leads: bool) {
+        match self.operate(Operation::Move { node, address: address.clone() }, Forward::unless(leads)).await {
+            Ok(_) => {
+                lock(&self.addresses).refusals.remove(&node);
+                tracing::info!(node, address, "a member's address has changed");
             }
-        };
-        if lock(&core.addresses).is_settled(member.node, &found)
-            && has_the_members_log(&*core.transport, member, &found, status).await
-        {
-            move_member(core, member.node, found, leads).await;
+            Err(ClientError::Rejected { why: Reason::Unsupported { why } }) => {
+                let logged = lock(&self.addresses).refusals.insert(node, why.clone());
+                if logged.as_ref() != Some(&why) {
+                    let text = format!("node {node} is still listed at its former address: {why}");
+                    tracing::warn!("{text}");
+                    self.view.events.note(text);
+                }
+            }
+            Err(error) => tracing::debug!(node, %error, "failed to update the member's address; will retry"),
         }
+    }
+
+    /// On the leader: whether the voters that are listed at `address` can move away, once `leaving` has given up its own address.
+    pub(crate) fn will_be_vacated(&self, address: &str, leaving: NodeId, status: &Status) -> bool {
+        can_vacate(&status.membership, address, leaving, |voter| self.whereabouts(voter, status))
+    }
+
+    /// On the leader: the address of a member that is responding.
+    pub(crate) fn whereabouts(&self, node: NodeId, status: &Status) -> Option<String> {
+        if node == status.node {
+            return Some(self.config.advertised());
+        }
+        status.peers.iter().find(|peer| peer.node == node && self.is_active(peer))?;
+        let advertised = lock(&self.addresses).said.get(&node).map(|(_, address)| address.clone());
+        advertised.or_else(|| self.transport.reached_at(node))
     }
 }
 
@@ -111,39 +148,6 @@ async fn has_the_members_log(transport: &dyn Transport, member: &Member, address
     response.is_ok_and(|theirs| {
         theirs.incarnation == member.incarnation && !theirs.has_failed() && theirs.last >= acknowledged
     })
-}
-
-async fn move_member(core: &Arc<NodeCore>, node: NodeId, address: String, leads: bool) {
-    match core.operate(Operation::Move { node, address: address.clone() }, Forward::unless(leads)).await {
-        Ok(_) => {
-            lock(&core.addresses).refusals.remove(&node);
-            tracing::info!(node, address, "a member's address has changed");
-        }
-        Err(ClientError::Rejected { why: Reason::Unsupported { why } }) => {
-            let logged = lock(&core.addresses).refusals.insert(node, why.clone());
-            if logged.as_ref() != Some(&why) {
-                let text = format!("node {node} is still listed at its former address: {why}");
-                tracing::warn!("{text}");
-                core.view.events.note(text);
-            }
-        }
-        Err(error) => tracing::debug!(node, %error, "failed to update the member's address; will retry"),
-    }
-}
-
-/// On the leader: whether the voters that are listed at `address` can move away, once `leaving` has given up its own address.
-pub(crate) fn will_be_vacated(core: &NodeCore, address: &str, leaving: NodeId, status: &Status) -> bool {
-    can_vacate(&status.membership, address, leaving, |voter| whereabouts(core, voter, status))
-}
-
-/// On the leader: the address of a member that is responding.
-pub(crate) fn whereabouts(core: &NodeCore, node: NodeId, status: &Status) -> Option<String> {
-    if node == status.node {
-        return Some(core.config.advertised());
-    }
-    status.peers.iter().find(|peer| peer.node == node && core.is_active(peer))?;
-    let advertised = lock(&core.addresses).said.get(&node).map(|(_, address)| address.clone());
-    advertised.or_else(|| core.transport.reached_at(node))
 }
 
 /// Each voter at `address` must run elsewhere, and so must the voters that it displaces in turn.

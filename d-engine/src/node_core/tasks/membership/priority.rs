@@ -170,7 +170,7 @@ impl Priorities {
             leader: status.leader,
             commit: status.commit,
             is_membership_changing: status.membership.is_joint() || status.membership_index > status.commit,
-            healthy: members::successors(core, &status).iter().map(|peer| (peer.node, peer.matched)).collect(),
+            healthy: core.successors(&status).iter().map(|peer| (peer.node, peer.matched)).collect(),
         };
         let has_reconnected =
             |node: &&NodeId| core.members.with(**node, |known| std::mem::take(&mut known.has_reconnected));
@@ -182,12 +182,12 @@ impl Priorities {
         let priority = |report: &NodeReport| report.leader_priority.unwrap_or(NodeReport::DEFAULT_LEADER_PRIORITY);
         // Without a network there is no handshake to reveal a quick restart, and asking is only a function call.
         let unknown = if core.transport.is_in_process() { seen.healthy.keys().copied().collect() } else { unknown };
-        for report in join_all(unknown.into_iter().map(|node| members::fetch(core, node))).await.into_iter().flatten() {
+        for report in join_all(unknown.into_iter().map(|node| core.fetch_report(node))).await.into_iter().flatten() {
             self.learn(report.status.node, priority(&report));
         }
         let own = core.config.raft.leader_priority;
         for to in self.candidates(own, Instant::now()) {
-            let report = members::fetch(core, to).await.filter(|it| members::is_fit(it) && priority(it) > own);
+            let report = core.fetch_report(to).await.filter(|it| members::is_fit(it) && priority(it) > own);
             if report.is_some_and(|it| it.status.readiness(status.commit).is_ok() && members::can_serve(&it)) {
                 self.hand_over(core, to, status.term).await;
                 break;

@@ -39,114 +39,112 @@ struct Promotion {
     has_warned: bool,
 }
 
-/// Whether `node` should vote once it has replaced `old`. A retry finds only the new member.
-pub(crate) async fn replaces_voter(core: &NodeCore, old: NodeId, node: NodeId) -> Result<bool> {
-    let is_learner = || {
-        let membership = core.view.status().membership;
-        let member = membership.member(old).or(membership.member(node));
-        member.is_some_and(|member| member.kind == d_engine_core::MemberKind::Learner)
-    };
-    if is_learner() {
-        // This node may not know of its promotion yet.
-        core.confirm_read(false).await?;
+impl NodeCore {
+    /// Whether `node` should vote once it has replaced `old`. A retry finds only the new member.
+    pub(crate) async fn replaces_voter(&self, old: NodeId, node: NodeId) -> Result<bool> {
+        let is_learner = || {
+            let membership = self.view.status().membership;
+            let member = membership.member(old).or(membership.member(node));
+            member.is_some_and(|member| member.kind == d_engine_core::MemberKind::Learner)
+        };
+        if is_learner() {
+            // This node may not know of its promotion yet.
+            self.confirm_read(false).await?;
+        }
+        Ok(!is_learner())
     }
-    Ok(!is_learner())
-}
 
-/// On the leader, records whether the node that `operation` is about to add is meant to vote. A learner that was meant to vote
-/// passes that on to its replacement, in which case this sets `promote` in `operation`, also on a retry.
-pub(crate) async fn prepare_promotion(
-    core: &NodeCore,
-    operation: &mut Operation,
-    incarnation: u128,
-    deadline: Instant,
-) -> Result<Attempt<()>> {
-    let is_replacement = matches!(operation, Operation::Replace { .. });
-    let (old, node, promote) = match operation {
-        Operation::AddLearner { node, promote, .. } => (*node, *node, promote),
-        Operation::Replace { old, node, promote, .. } => (*old, *node, promote),
-        _ => return Ok(Attempt::Done(())),
-    };
-    let learner = Learner { node, incarnation };
-    let promotions = &core.view.promotions;
-    let membership = core.view.status().membership;
-    match (membership.member(node), membership.member(old)) {
-        (Some(member), _) if member.incarnation == incarnation => {
-            if is_replacement && !*promote {
-                core.confirm_read(false).await?;
-                // In this order, because the record is dropped after the promotion.
-                *promote = promotions.recorded_at(learner).is_some() || core.view.status().membership.is_voter(node);
+    /// On the leader, records whether the node that `operation` is about to add is meant to vote. A learner that was meant to vote
+    /// passes that on to its replacement, in which case this sets `promote` in `operation`, also on a retry.
+    pub(crate) async fn prepare_promotion(
+        &self,
+        operation: &mut Operation,
+        incarnation: u128,
+        deadline: Instant,
+    ) -> Result<Attempt<()>> {
+        let is_replacement = matches!(operation, Operation::Replace { .. });
+        let (old, node, promote) = match operation {
+            Operation::AddLearner { node, promote, .. } => (*node, *node, promote),
+            Operation::Replace { old, node, promote, .. } => (*old, *node, promote),
+            _ => return Ok(Attempt::Done(())),
+        };
+        let learner = Learner { node, incarnation };
+        let promotions = &self.view.promotions;
+        let membership = self.view.status().membership;
+        match (membership.member(node), membership.member(old)) {
+            (Some(member), _) if member.incarnation == incarnation => {
+                if is_replacement && !*promote {
+                    self.confirm_read(false).await?;
+                    // In this order, because the record is dropped after the promotion.
+                    *promote =
+                        promotions.recorded_at(learner).is_some() || self.view.status().membership.is_voter(node);
+                }
+                // A record would take effect even if the change were refused.
+                return Ok(Attempt::Done(()));
             }
-            // A record would take effect even if the change were refused.
-            return Ok(Attempt::Done(()));
+            (_, Some(member)) if !*promote && member.kind == d_engine_core::MemberKind::Learner => {
+                // A new leader may not have applied the record yet.
+                self.confirm_read(false).await?;
+                *promote = promotions.recorded_at(Learner { node: old, incarnation: member.incarnation }).is_some();
+            }
+            _ => {}
         }
-        (_, Some(member)) if !*promote && member.kind == d_engine_core::MemberKind::Learner => {
-            // A new leader may not have applied the record yet.
-            core.confirm_read(false).await?;
-            *promote = promotions.recorded_at(Learner { node: old, incarnation: member.incarnation }).is_some();
+        // The change follows the record in the log, so it cannot commit without it. A learner that is not meant to vote needs one
+        // too, because a replica may still hold an earlier record, or apply it again after a crash.
+        Ok(match self.record_promotion(learner, *promote, deadline).await? {
+            Attempt::Done(_) => Attempt::Done(()),
+            Attempt::NotLeader => Attempt::NotLeader,
+        })
+    }
+
+    /// Appends a record to the leader's log, and returns its index.
+    async fn record_promotion(&self, learner: Learner, will_vote: bool, deadline: Instant) -> Result<Attempt<u64>> {
+        let reply = timeout_at(deadline, self.serving()?.mark(learner.encode(will_vote))?).await;
+        outcome_of_write(reply.unwrap_or(Err(Refusal::TimedOut)).map(|at| at.index))
+    }
+
+    /// Forgets the recorded promotions that are done or obsolete. The leader starts to follow the others.
+    pub(crate) async fn resume_promotions(self: &Arc<Self>) {
+        if self.view.promotions.records().is_empty() {
+            return;
         }
-        _ => {}
+        let (status, promotions) = (self.view.status(), Arc::clone(&self.view.promotions));
+        // Until then, a record may be cancelled by one that is not applied yet.
+        let is_current = self.applied() >= status.membership_index;
+        for Record { learner, .. } in promotions.records() {
+            let (node, index) = (learner.node, status.membership_index);
+            if status.leader == Some(status.node)
+                && is_current
+                && is_listed(learner, &status)
+                && let mut followed = lock(&self.promotions)
+                && followed.iter().all(|(other, _)| *other != node)
+                && followed.insert((node, index))
+            {
+                let incarnation = Some(learner.incarnation);
+                let promotion =
+                    Promotion { node, index, term: status.term, incarnation, recorded_at: None, has_warned: false };
+                self.spawn(promotion.run(Rounds::of(self)));
+            }
+        }
+        let is_pending = move |record: &Record| {
+            let is_decided = (record.index..=status.commit).contains(&status.membership_index);
+            !is_decided || is_listed(record.learner, &status)
+        };
+        // An error means that the runtime is shutting down.
+        let _ = spawn_blocking(move || promotions.retain(is_pending)).await;
     }
-    // The change follows the record in the log, so it cannot commit without it. A learner that is not meant to vote needs one
-    // too, because a replica may still hold an earlier record, or apply it again after a crash.
-    Ok(match record_promotion(core, learner, *promote, deadline).await? {
-        Attempt::Done(_) => Attempt::Done(()),
-        Attempt::NotLeader => Attempt::NotLeader,
-    })
-}
 
-/// Appends a record to the leader's log, and returns its index.
-async fn record_promotion(
-    core: &NodeCore,
-    learner: Learner,
-    will_vote: bool,
-    deadline: Instant,
-) -> Result<Attempt<u64>> {
-    let reply = timeout_at(deadline, core.serving()?.mark(learner.encode(will_vote))?).await;
-    outcome_of_write(reply.unwrap_or(Err(Refusal::TimedOut)).map(|at| at.index))
-}
-
-/// Forgets the recorded promotions that are done or obsolete. The leader starts to follow the others.
-pub(crate) async fn resume_promotions(core: &Arc<NodeCore>) {
-    if core.view.promotions.records().is_empty() {
-        return;
-    }
-    let (status, promotions) = (core.view.status(), Arc::clone(&core.view.promotions));
-    // Until then, a record may be cancelled by one that is not applied yet.
-    let is_current = core.applied() >= status.membership_index;
-    for Record { learner, .. } in promotions.records() {
-        let (node, index) = (learner.node, status.membership_index);
-        if status.leader == Some(status.node)
-            && is_current
-            && is_listed(learner, &status)
-            && let mut followed = lock(&core.promotions)
-            && followed.iter().all(|(other, _)| *other != node)
-            && followed.insert((node, index))
+    /// Starts to follow the learner that a successful operation has added, if the operation asks for its promotion. `term` is this
+    /// node's term before it made the request.
+    pub(crate) fn promote_later(self: &Arc<Self>, operation: &Operation, term: u64, done: Operated) {
+        if let Operation::AddLearner { node, promote: true, .. } | Operation::Replace { node, promote: true, .. } =
+            *operation
+            && lock(&self.promotions).insert((node, done.index))
         {
-            let incarnation = Some(learner.incarnation);
             let promotion =
-                Promotion { node, index, term: status.term, incarnation, recorded_at: None, has_warned: false };
-            core.spawn(promotion.run(Rounds::of(core)));
+                Promotion { node, index: done.index, term, incarnation: None, recorded_at: None, has_warned: false };
+            self.spawn(promotion.run(Rounds::of(self)));
         }
-    }
-    let is_pending = move |record: &Record| {
-        let is_decided = (record.index..=status.commit).contains(&status.membership_index);
-        !is_decided || is_listed(record.learner, &status)
-    };
-    // An error means that the runtime is shutting down.
-    let _ = spawn_blocking(move || promotions.retain(is_pending)).await;
-}
-
-/// Starts to follow the learner that a successful operation has added, if the operation asks for its promotion. `term` is this
-/// node's term before it made the request.
-pub(crate) fn promote_later(core: &Arc<NodeCore>, operation: &Operation, term: u64, done: Operated) {
-    if let Operation::AddLearner { node, promote: true, .. } | Operation::Replace { node, promote: true, .. } =
-        *operation
-        && lock(&core.promotions).insert((node, done.index))
-    {
-        let promotion =
-            Promotion { node, index: done.index, term, incarnation: None, recorded_at: None, has_warned: false };
-        core.spawn(promotion.run(Rounds::of(core)));
     }
 }
 
@@ -223,7 +221,7 @@ impl Promotion {
         let recorded_at = core.view.promotions.recorded_at(learner).max(self.recorded_at);
         let snapshot = core.snapshots.newest_index();
         if recorded_at.is_none_or(|index| index <= snapshot)
-            && let Ok(Attempt::Done(index)) = record_promotion(core, learner, true, core.deadline()).await
+            && let Ok(Attempt::Done(index)) = core.record_promotion(learner, true, core.deadline()).await
         {
             self.recorded_at = Some(index);
         }

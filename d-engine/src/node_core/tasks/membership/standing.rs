@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 use crate::damage::{Damage, Marker, Method, reached};
 use crate::data_dir::{identity_file::Expected, second_cluster};
 use crate::node_core::NodeCore;
-use crate::node_core::tasks::{Rounds, membership::promotion};
+use crate::node_core::tasks::Rounds;
 use crate::standing::decide::{Action, Me, Memory, Phase, decide, must_survey, refused};
 use crate::standing::reason::Reason;
 use crate::standing::survey::{Others, Survey, listen_for};
@@ -110,7 +110,7 @@ impl Task {
         if let Some(Action::Operate(member, operation)) = &action {
             match member.operate(operation.clone()).await {
                 Ok(_) if matches!(operation, Operation::Replace { .. }) => reached("admitted"),
-                Ok(done) => promotion::promote_later(node, operation, 0, done),
+                Ok(done) => node.promote_later(operation, 0, done),
                 Err(error) => standing = refused(&self.me(node), member, &error),
             }
         }
