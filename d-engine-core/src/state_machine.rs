@@ -346,15 +346,6 @@ pub trait StateMachine: Send + Sync + 'static {
         }
     }
 
-    /// Limits the bytes that deletions copy into the history of a key-value store on disk, in total, until this is called with
-    /// `None`. Further records stay in place, which changes no result. Must not block.
-    #[doc(hidden)]
-    fn limit_history_copies(&self, bytes: Option<u64>) {
-        if let Some(inner) = self.wrapped() {
-            inner.limit_history_copies(bytes);
-        }
-    }
-
     /// Like [`apply_snapshot_from_file`](Self::apply_snapshot_from_file), which the default calls, but the new state need not be
     /// durable. A starting node calls this if it must restore the state from its own snapshot, which it keeps.
     #[doc(hidden)]

@@ -157,6 +157,14 @@ impl KvStateMachine {
         self
     }
 
+    /// Limits the bytes that deletions copy into the history of a store on disk, in total, until this is called with
+    /// `None`. Further records stay in place, which changes no result. Must not block.
+    #[doc(hidden)]
+    pub fn limit_history_copies(&self, bytes: Option<u64>) {
+        // A store in memory moves a record without using the disk.
+        self.shared.store.shortage.limit_copies(bytes.filter(|_| self.writer.is_on_disk()));
+    }
+
     /// Applies as many leading entries as fit in memory with their responses, and at least one, and returns their results. The
     /// response to an already applied entry is empty.
     #[doc(hidden)]
@@ -337,11 +345,6 @@ impl StateMachine for KvStateMachine {
 
     fn limit_history(&self, bytes: u64) {
         self.ticker.limit_history(bytes);
-    }
-
-    fn limit_history_copies(&self, bytes: Option<u64>) {
-        // A store in memory moves a record without using the disk.
-        self.shared.store.shortage.limit_copies(bytes.filter(|_| self.writer.is_on_disk()));
     }
 
     fn access_control(&self) -> Option<Arc<AccessControl>> {

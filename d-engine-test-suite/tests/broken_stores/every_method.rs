@@ -172,7 +172,6 @@ spy! { StateMachine on KvStateMachine {
     key_value_counts() -> Option<KeyValueCounts>;
     store_limits() -> StoreLimits;
     limit_history(bytes: u64);
-    limit_history_copies(bytes: Option<u64>);
     store_metrics() -> Vec<StoreMetric>;
     release_space() -> Result<()>;
     reclaim_space(is_cancelled: &dyn Fn() -> bool) -> Result<()>;

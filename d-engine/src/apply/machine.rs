@@ -95,6 +95,11 @@ pub(super) fn built_in(machine: &dyn StateMachine) -> Option<&KvStateMachine> {
     machine.built_in()?.downcast_ref()
 }
 
+/// Returns the built-in state machine, even if it is wrapped. Use it only for calls that a wrapper need not see.
+pub(crate) fn built_in_behind_wrappers(machine: &dyn StateMachine) -> Option<&KvStateMachine> {
+    built_in(machine).or_else(|| built_in_behind_wrappers(machine.wrapped()?))
+}
+
 /// Returns the built-in state machine's link to its application's code.
 pub(crate) fn app_runtime(machine: &dyn StateMachine) -> Option<Runtime> {
     machine.app_runtime()?.downcast_ref().cloned()

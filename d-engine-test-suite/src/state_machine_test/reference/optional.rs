@@ -59,7 +59,6 @@ pub(super) fn scrub(machine: &dyn StateMachine, cancels: bool) -> Checked {
 pub(super) fn release_space(why: Why, machine: &dyn StateMachine) -> Checked {
     crate::model::metrics::check(&machine.store_metrics())?;
     machine.limit_history(1 << 20);
-    machine.limit_history_copies(None);
     why.ok("release_space()", machine.release_space())?;
     why.ok("reclaim_space()", machine.reclaim_space(&|| false))
 }

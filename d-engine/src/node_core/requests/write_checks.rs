@@ -10,6 +10,7 @@ use d_engine_core::{KvCommand, KvRequest, StoreLimits};
 use super::history_reservation::{Reservation, has_op};
 use super::quota::adds_data;
 use super::store_limits::check_fits;
+use crate::apply::machine::built_in_behind_wrappers;
 use crate::host::room::Level;
 use crate::node_core::NodeCore;
 
@@ -78,7 +79,11 @@ impl NodeCore {
     /// voters need a compaction.
     pub(crate) fn limit_history_copies(&self) {
         let bytes = self.view.space.is_short().then_some(SHORT_COPY_BYTES);
-        self.machine.ask(|machine| machine.limit_history_copies(bytes));
+        self.machine.ask(|machine| {
+            if let Some(built_in) = built_in_behind_wrappers(machine) {
+                built_in.limit_history_copies(bytes);
+            }
+        });
     }
 
     /// The failure of a node that is short of space, but still votes and applies entries.
