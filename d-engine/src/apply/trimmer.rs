@@ -2,6 +2,9 @@
 //!
 //! glibc allocates a cached page in the arena of whichever thread reads it, and keeps the memory there after the page is evicted. Each
 //! arena would therefore grow to the size of the whole cache.
+//!
+//! This covers only a store on disk, and measures the heap only between the apply thread's jobs. Memory that deleted data has freed is
+//! returned by [`super::reclaim`], however small the heap is.
 
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
