@@ -9,7 +9,7 @@ use d_engine_core::directory::OpenDirectory;
 use d_engine_core::{HardState, Identity, StateMachine};
 #[cfg(feature = "server")]
 use d_engine_net::{Listeners, port::ListenSocket};
-use d_engine_raft::Input;
+use d_engine_raft::{Input, NodeId};
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -225,7 +225,8 @@ async fn run(setup: Setup) -> Started {
         recent_results: Arc::clone(&applier.recent),
         stall_limit: node.config.stall_limit(),
     });
-    let threads = spawn_threads(&node, (disk, Arc::clone(&disk_queue)), (applier, applying), consensus);
+    let threads =
+        spawn_threads(node.id(), &events, &node.view, (disk, Arc::clone(&disk_queue)), (applier, applying), consensus);
     let mut threads = threads.map_err(|error| {
         node.transport.abort();
         // Those that did start end with their queues.
@@ -372,15 +373,16 @@ fn connect(
 }
 
 fn spawn_threads(
-    node: &NodeCore,
+    id: NodeId,
+    events: &Arc<EventLoop>,
+    view: &Arc<View>,
     (disk, writes): (Disk, Arc<DiskQueue>),
     (applier, applying): (Applier, Arc<ApplyWorker>),
     consensus: Consensus,
 ) -> std::io::Result<Vec<JoinHandle<()>>> {
-    let (id, events) = (node.id(), &node.events);
-    let disk = spawn_worker(node, "disk", &writes, move |queue, events| disk.run(queue, events))?;
+    let disk = spawn_worker(id, events, "disk", &writes, move |queue, events| disk.run(queue, events))?;
     let worker = Arc::clone(&applying);
-    let apply = spawn_worker(node, "apply", applying.queue(), move |_, events| worker.serve(applier, events))?;
+    let apply = spawn_worker(id, events, "apply", applying.queue(), move |_, events| worker.serve(applier, events))?;
     let queues = CloseOnDrop { disk: writes, applying };
     let late = Arc::clone(events);
     let run = move || {
@@ -388,7 +390,8 @@ fn spawn_threads(
         drop(queues);
         late.expire_remaining_calls();
     };
-    let (view, events) = (Arc::clone(&node.view), Arc::clone(events));
+    let view = Arc::clone(view);
+    let events = Arc::clone(events);
     let consensus = spawn(format!("d-engine-{id}-loop"), run, move |why| {
         view.fail(why);
         // Dropping the calls that wait gives their callers an error.
@@ -399,18 +402,21 @@ fn spawn_threads(
 
 /// Starts the thread that serves `queue`. Its panic fails the node.
 fn spawn_worker<T: Send + 'static>(
-    node: &NodeCore,
+    id: NodeId,
+    events: &Arc<EventLoop>,
     name: &str,
     queue: &Arc<Queue<T>>,
     serve: impl FnOnce(&Queue<T>, &EventLoop) + Send + 'static,
 ) -> std::io::Result<JoinHandle<()>> {
-    let (served, to) = (Arc::clone(queue), Arc::clone(&node.events));
-    let (queue, events) = (Arc::clone(queue), Arc::clone(&node.events));
+    let served = Arc::clone(queue);
+    let to = Arc::clone(events);
+    let queue = Arc::clone(queue);
+    let events = Arc::clone(events);
     let on_panic = move |why| {
         queue.abandon();
         events.report(Input::StorageFailed { why });
     };
-    spawn(format!("d-engine-{}-{name}", node.id()), move || serve(&served, &to), on_panic)
+    spawn(format!("d-engine-{id}-{name}"), move || serve(&served, &to), on_panic)
 }
 
 /// However the event loop ends, the threads behind it end as well.

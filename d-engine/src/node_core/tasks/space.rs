@@ -33,7 +33,7 @@ pub(super) fn watch(node: &Arc<NodeCore>, dir: OpenDirectory) -> impl Future<Out
     let is_data_on_disk = counts.is_some_and(|counts| counts.memory_bytes.is_none());
     let mut gauge = Gauge { dir, is_data_on_disk, room: Room::default(), can_reserve: true };
     gauge.measure(false);
-    note_room(node, gauge.room);
+    node.note_room(gauge.room);
     let rounds = Rounds::of(node);
     async move {
         let interval = |room: Room| if room.level == Level::Ample { INTERVAL } else { SHORT_INTERVAL };
@@ -47,7 +47,7 @@ pub(super) fn watch(node: &Arc<NodeCore>, dir: OpenDirectory) -> impl Future<Out
             // An error means that the runtime is shutting down.
             let (Ok(measured), Some(node)) = (spawn_blocking(measure).await, running(&rounds.node)) else { return };
             gauge = measured;
-            note_room(&node, gauge.room);
+            node.note_room(gauge.room);
         }
     }
 }
@@ -101,14 +101,16 @@ fn device(path: &Path) -> Option<u64> {
     path.metadata().ok().map(|found| platform::device(&found))
 }
 
-/// Publishes a measurement, and logs the start and the end of a shortage.
-fn note_room(node: &NodeCore, room: Room) {
-    let before = node.space_shortage();
-    node.view.space.set_room(room);
-    node.limit_history_copies();
-    match (before, node.space_shortage()) {
-        (None, Some(why)) => tracing::error!(node = node.id(), "{why}"),
-        (Some(_), None) => tracing::info!(node = node.id(), "the disk has room again"),
-        _ => {}
+impl NodeCore {
+    /// Publishes a measurement, and logs the start and the end of a shortage.
+    fn note_room(&self, room: Room) {
+        let before = self.space_shortage();
+        self.view.space.set_room(room);
+        self.limit_history_copies();
+        match (before, self.space_shortage()) {
+            (None, Some(why)) => tracing::error!(node = self.id(), "{why}"),
+            (Some(_), None) => tracing::info!(node = self.id(), "the disk has room again"),
+            _ => {}
+        }
     }
 }

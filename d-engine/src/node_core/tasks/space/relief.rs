@@ -70,7 +70,7 @@ pub(crate) async fn run(rounds: Rounds, dir: OpenDirectory, sizes: Arc<LogSizes>
         previous = now;
         let begun = Instant::now();
         if has_shrunk {
-            release_deleted_data(&node).await;
+            node.release_deleted_data().await;
         }
         // The apply thread logs a failure.
         if node.snapshot().await.is_err() {
@@ -107,13 +107,15 @@ fn is_log_worth_purging(log_bytes: u64, snapshot_bytes: u64, room: Room) -> bool
     log_bytes >= min.max(room.headroom / 4)
 }
 
-/// Lets the state machine rewrite its own files without the deleted data.
-async fn release_deleted_data(node: &NodeCore) {
-    let snapshots = Arc::clone(&node.snapshots);
-    let (release, released) = job(move |machine| snapshots.release_space_of(machine));
-    if node.reads.submit([release]).is_ok()
-        && let Ok(Ok(Err(error))) = released.await
-    {
-        tracing::warn!(node = node.id(), %error, "failed to free the space of deleted data");
+impl NodeCore {
+    /// Lets the state machine rewrite its own files without the deleted data.
+    async fn release_deleted_data(&self) {
+        let snapshots = Arc::clone(&self.snapshots);
+        let (release, released) = job(move |machine| snapshots.release_space_of(machine));
+        if self.reads.submit([release]).is_ok()
+            && let Ok(Ok(Err(error))) = released.await
+        {
+            tracing::warn!(node = self.id(), %error, "failed to free the space of deleted data");
+        }
     }
 }
