@@ -2,7 +2,8 @@
 //!
 //! A state machine in memory starts without `last_applied` too, and needs the replay. Either of two facts tells them apart:
 //!
-//! * `len` differs from that of the initial state. This also works after a crash.
+//! * `len` differs from that of the initial state. After a shutdown it must also be the final one, because a new version of the program
+//!   may have another initial state. After a crash, the final one is unknown.
 //! * The snapshot checksum is the one that commands had produced by the last shutdown. Merely differing from the initial checksum
 //!   proves nothing: a snapshot may contain a timestamp, or have a new format.
 
@@ -34,12 +35,14 @@ impl ReplayGuard {
         if state.machine.never_waits() || index != recorded.index || !state.is_replayed_from(index) {
             return Ok(());
         }
-        let has_other_len = recorded.len.zip(state.len()).is_some_and(|(initial, len)| len > 0 && len != initial);
+        let has_other_len = recorded.len.zip(state.len()).is_some_and(|(initial, len)| {
+            len > 0 && len != initial && recorded.final_len.is_none_or(|last| len == last)
+        });
         if has_other_len || recorded.checksum.is_some() && recorded.checksum == state.checksum() {
             return Err(Error::invalid(format!(
                 "the state machine has kept its state, but its last_applied is {index}, so its commands would be applied \
                  again. Store last_applied with the state, in apply or persist_last_applied, and empty the state once. If \
-                 repeating the commands is harmless, delete {} before each start",
+                 repeating the commands is harmless, or the program's initial state has changed, delete {} before the start",
                 path.display()
             )));
         }
@@ -51,7 +54,12 @@ impl ReplayGuard {
         if names.state_machine == KEY_VALUE_MACHINE || state.machine.never_waits() || !dir.is_open() {
             return None;
         }
-        let initial = (applied == 0).then(|| Fingerprint { index: 0, len: state.len(), checksum: state.checksum() });
+        let initial = (applied == 0).then(|| Fingerprint {
+            index: 0,
+            len: state.len(),
+            final_len: None,
+            checksum: state.checksum(),
+        });
         let guard = Self { dir: dir.clone(), initial };
         guard.record(guard.initial.as_ref().map(|initial| Fingerprint { checksum: None, ..*initial }));
         Some(guard)
@@ -62,17 +70,14 @@ impl ReplayGuard {
         let index = state.machine.last_applied().index;
         if (1..applied).contains(&index) && state.is_replayed_from(index) {
             // Installing a snapshot has set the marker, but commands do not.
-            self.record(Some(Fingerprint { index, len: None, checksum: state.checksum() }));
+            self.record(Some(Fingerprint { index, len: None, final_len: None, checksum: state.checksum() }));
         } else if let Some(initial) = &self.initial
-            && applied > 0
             && state.is_replayed_from(0)
-            && initial.checksum.is_some()
-            && initial.len == state.len()
         {
-            let checksum = state.checksum();
-            if checksum != initial.checksum {
-                self.record(Some(Fingerprint { checksum, ..*initial }));
-            }
+            let final_len = state.len();
+            let needs_checksum = applied > 0 && initial.checksum.is_some() && initial.len == final_len;
+            let checksum = needs_checksum.then(|| state.checksum()).filter(|last| *last != initial.checksum).flatten();
+            self.record(Some(Fingerprint { final_len, checksum, ..*initial }));
         }
     }
 
@@ -117,25 +122,27 @@ impl State<'_> {
 }
 
 /// What is known about a state machine whose `last_applied` is `index`. In the file, `len` is that of the right state, and
-/// `checksum` is that of a state that is ahead.
+/// `final_len` and `checksum` are those of a state that is ahead.
 struct Fingerprint {
     index: u64,
     len: Option<usize>,
+    final_len: Option<usize>,
     checksum: Option<String>,
 }
 
 impl Fingerprint {
     fn encode(&self) -> String {
-        let len = self.len.map_or("-".to_owned(), |len| len.to_string());
-        let fields = format!("v1 {} {len} {}", self.index, self.checksum.as_deref().unwrap_or("-"));
+        let [len, final_len] = [self.len, self.final_len].map(|len| len.map_or("-".to_owned(), |len| len.to_string()));
+        let fields = format!("v1 {} {len} {final_len} {}", self.index, self.checksum.as_deref().unwrap_or("-"));
         format!("{fields} {:08x}\n", d_engine_core::checksum(&[fields.as_bytes()]))
     }
 
     /// A damaged file, or one of another version, is no evidence.
     fn decode(bytes: Vec<u8>) -> Option<Self> {
         let text = String::from_utf8(bytes).ok()?;
-        let ["v1", index, len, checksum, _] = text.split(' ').collect::<Vec<_>>()[..] else { return None };
+        let ["v1", index, len, final_len, checksum, _] = text.split(' ').collect::<Vec<_>>()[..] else { return None };
         let checksum = (checksum != "-").then(|| checksum.to_owned());
-        Some(Self { index: index.parse().ok()?, len: len.parse().ok(), checksum }).filter(|read| read.encode() == text)
+        Some(Self { index: index.parse().ok()?, len: len.parse().ok(), final_len: final_len.parse().ok(), checksum })
+            .filter(|read| read.encode() == text)
     }
 }

@@ -181,6 +181,15 @@ async fn a_state_in_memory_needs_no_marker_and_may_change_its_snapshot_format() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_state_in_memory_may_begin_differently_in_a_new_version() {
+    let dir = tempfile::tempdir().unwrap();
+    let form = Form { marker: Marker::InMemory, keeps_state: false, ..GUIDE };
+    assert_eq!(form.run(dir.path()).await, 101);
+    fs::write(dir.path().join("state/count"), "50").unwrap();
+    assert_eq!(form.run(dir.path()).await, 52);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_state_without_its_marker_is_refused_until_it_is_emptied() {
     for marker in [Marker::InMemory, Marker::Stuck] {
         for has_len in [false, true] {
@@ -210,7 +219,7 @@ async fn a_marker_that_stops_advancing_is_refused_unless_the_operator_allows_it(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_fingerprint_that_a_crash_leaves_is_evidence_unless_it_is_damaged() {
-    const GOLDEN: &str = "v1 0 100 - ef747fda\n";
+    const GOLDEN: &str = "v1 0 100 - - 2aefc464\n";
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("FINGERPRINT");
     let form = Form { marker: Marker::InMemory, ..GUIDE };
