@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, Weak};
 
 use bytes::Bytes;
 use d_engine_core::sync::{lock, read_lock, write_lock};
-use d_engine_core::{ApplyResult, Entry, KeyValueCounts, KvStore, Result};
+use d_engine_core::{ApplyResult, Entry, Error, KeyValueCounts, KvStore, Result};
 
 use crate::app::Applied;
 use crate::apply::evaluate::evaluate;
@@ -241,13 +241,30 @@ impl Writer {
         watch_history: impl FnOnce() -> Vec<Bytes>,
     ) -> Result<()> {
         let mut live = write_lock(&self.live);
-        live.stale = true;
+        let was_stale = std::mem::replace(&mut live.stale, true);
         shared.app.interrupt_queries();
         shared.reads.paging.holds.interrupt();
-        let book = shared.reads.book.change(|| install(live.cluster)).inspect_err(|_| shared.show_stored_access())?;
+        let installed = shared.reads.book.change(|| install(live.cluster)).inspect_err(|_| shared.show_stored_access());
+        if !was_stale && matches!(installed, Err(Error::NoSpace { .. })) {
+            self.resume_if_unchanged(shared, &mut live);
+        }
+        let book = installed?;
         self.replaced(shared, &mut live, book)?;
         shared.watches.restore(&watch_history(), &book);
         Ok(())
+    }
+
+    /// Goes back to the old state if the store still holds it. A replica that needs a snapshot gets no chunk that would do so.
+    fn resume_if_unchanged(&self, shared: &Shared, live: &mut Live) {
+        let book = shared.reads.book.now();
+        let is_unchanged = Bookkeeping::load(&Present(&*shared.store)).is_ok_and(|stored| stored == book);
+        if is_unchanged && shared.reads.book.change(|| Ok(book)).is_ok() {
+            if let Some(kept) = live.retention.kept() {
+                shared.reads.paging.holds.resume(kept.compacted);
+            }
+            self.show_counts(shared, live);
+            live.stale = false;
+        }
     }
 
     /// Empties the store.
