@@ -33,6 +33,7 @@ struct Failure {
     /// The number of failures in a row before this one.
     earlier: u32,
     data_bytes: u64,
+    free: Option<u64>,
     dir: PathBuf,
     /// `None` if the free space does not explain the failure, as with a disk quota or a database on another host.
     needed: Option<u64>,
@@ -91,23 +92,35 @@ impl Budget {
         volume.needed_for(demand.size.expected).max(self.failure_of(demand).and_then(|it| it.needed).unwrap_or(0))
     }
 
-    /// A failure says nothing about another volume, or about a job that has shrunk since.
+    /// A failure says nothing about another volume, or about a job that has shrunk since. If the job's size was unknown, the
+    /// failure counts until the size is known or there is more room.
     fn failure_of(&self, demand: &Demand) -> Option<&Failure> {
-        self.failure.as_ref().filter(|it| it.dir == demand.dir && demand.size.data >= it.data_bytes / 8 * 7)
+        let failure = self.failure.as_ref().filter(|it| it.dir == demand.dir)?;
+        let has_more_room =
+            demand.volume.zip(failure.free).is_some_and(|(now, then)| now.free.saturating_sub(then) > then / 8);
+        let applies = match failure.data_bytes {
+            0 => demand.size.data == 0 && !has_more_room,
+            bytes => demand.size.data >= bytes / 8 * 7,
+        };
+        applies.then_some(failure)
     }
 
     /// Records an attempt that ran out of space. `demand` is measured after its partial files were removed.
     pub(crate) fn note_failure(&mut self, Demand { dir, volume, size }: Demand, begun: Instant, now: Instant) {
         let most = size.data.saturating_mul(COPIES_MAX).saturating_add(STORE_RESERVE_BYTES_MAX);
-        let free = volume.map(|volume| volume.free).filter(|free| size.data > 0 && *free < most);
+        let free = volume.map(|volume| volume.free);
+        let earlier = self.failure.as_ref().map_or(0, |failure| failure.earlier.saturating_add(1));
+        // No estimate holds back a job of unknown size, and each attempt may fill the volume.
+        let rest_min = if size.data == 0 { PATIENCE * (1 << earlier.min(DOUBLINGS_MAX)) } else { Duration::ZERO };
         let rest = (now - begun).saturating_sub(BRIEF) * REST_FACTOR;
         self.waiting_since = Some(now);
         self.failure = Some(Failure {
-            earlier: self.failure.as_ref().map_or(0, |failure| failure.earlier.saturating_add(1)),
+            earlier,
             data_bytes: size.data,
+            free,
             dir,
-            needed: free.map(|free| free + free / 8 + 1),
-            rests_until: now + rest.min(PATIENCE * (1 << DOUBLINGS_MAX)),
+            needed: free.filter(|free| size.data > 0 && *free < most).map(|free| free + free / 8 + 1),
+            rests_until: now + rest.clamp(rest_min, PATIENCE * (1 << DOUBLINGS_MAX)),
         });
     }
 
@@ -157,6 +170,20 @@ mod tests {
         budget.note_failure(demand(100, 160), now, now);
         let admit = |(data, free)| budget.admit("copying", &[demand(data, free)], now + 30 * SECOND).is_ok();
         assert_eq!([(100, 160), (100, 170), (100, 181), (80, 160)].map(admit), [false, false, true, true]);
+    }
+
+    #[test]
+    fn a_failed_job_of_unknown_size_rests_unless_it_gets_more_room_or_a_size() {
+        let now = Instant::now();
+        let mut budget = Budget::default();
+        budget.note_failure(demand(0, 160), now, now);
+        let admit = |(data, free, seconds): (u64, u64, u32)| {
+            budget.admit("copying", &[demand(data, free)], now + seconds * SECOND).is_ok()
+        };
+        assert_eq!(
+            [(0, 160, 1), (0, 170, 59), (0, 181, 59), (10, 160, 59), (0, 160, 60)].map(admit),
+            [false, false, true, true, true]
+        );
     }
 
     #[test]
