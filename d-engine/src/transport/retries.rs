@@ -4,11 +4,14 @@
 
 use std::time::Duration;
 
+use d_engine_api::SnapshotOffer;
 use tokio::time::Instant;
 
 /// Bounds the extra time that a receiver waits once it has recovered.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a refused offer stands in for a new snapshot. After that, the state may have shrunk enough to fit.
+const REFUSAL_LIFETIME: Duration = Duration::from_secs(5 * 60);
 
 /// The failures since the last successful transfer.
 #[derive(Default)]
@@ -17,9 +20,16 @@ pub(crate) struct Retries {
     /// The earliest time for the next attempt.
     pub(super) not_before: Option<Instant>,
     warned: Option<Instant>,
+    /// The latest offer of an existing snapshot and its time, if it has failed.
+    pub(super) refused: Option<(SnapshotOffer, Instant)>,
 }
 
 impl Retries {
+    /// The offer that the replica must accept before another snapshot is built for it.
+    pub(super) fn refused_offer(&self, now: Instant) -> Option<SnapshotOffer> {
+        self.refused.clone().filter(|(_, at)| now < *at + REFUSAL_LIFETIME).map(|(offer, _)| offer)
+    }
+
     /// Records a failure, and returns whether to warn about it.
     pub(crate) fn fail(&mut self, now: Instant) -> bool {
         self.failures = self.failures.saturating_add(1);

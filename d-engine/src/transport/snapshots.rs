@@ -2,7 +2,7 @@
 //!
 //! Only one chunk is in memory at a time, and it is read on tokio's blocking pool. Dropping the future cancels a
 //! transfer, and the next transfer of the same snapshot resumes from what has arrived. If the snapshot is damaged,
-//! missing or a checkpoint, the node takes a new one as soon as the replica responds.
+//! missing or a checkpoint, the node takes a new one as soon as the replica responds and has room.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -75,13 +75,15 @@ impl Sending {
         }
         let mut result = self.send().await;
         if matches!(&result, Err(NotSent { is_file_suspect: true, .. })) {
-            if timeout(RESPONSE_TIMEOUT, self.responded.notified()).await.is_ok() {
+            if timeout(RESPONSE_TIMEOUT, self.responded.notified()).await.is_err() {
+                result = Err(format!("node {to} does not respond").into());
+            } else if let Err(why) = self.repeat_refused_offer().await {
+                result = Err(why.into());
+            } else {
                 let _portable = self.store.demand_portable();
                 if self.has_repaired().await {
                     result = self.send().await;
                 }
-            } else {
-                result = Err(format!("node {to} does not respond").into());
             }
         }
         self.view.note_transfer(to, None);
@@ -98,6 +100,16 @@ impl Sending {
                 None
             }
         }
+    }
+
+    /// Fails if the replica still refuses the last snapshot. That file may be gone, so an accepted transfer is cancelled.
+    async fn repeat_refused_offer(&self) -> Result<(), String> {
+        let refused = lock(&self.retries).refused_offer(Instant::now());
+        if let Some(offer) = refused {
+            self.transport.offer_snapshot(self.to, SnapshotOffer { term: self.term, ..offer }).await.map(drop)?;
+            lock(&self.retries).refused = None;
+        }
+        Ok(())
     }
 
     /// Requests another snapshot if the newest one is damaged, missing or a checkpoint; true if that has helped.
@@ -117,7 +129,9 @@ impl Sending {
         let Record { metadata, digest } = Record::clone(&record);
         let total = metadata.size;
         let offer = SnapshotOffer { from: self.node, term: self.term, metadata, digest };
-        let mut sink = match self.transport.offer_snapshot(self.to, offer).await? {
+        let answer = self.transport.offer_snapshot(self.to, offer.clone()).await;
+        lock(&self.retries).refused = answer.is_err().then(|| (offer, Instant::now()));
+        let mut sink = match answer? {
             SnapshotAnswer::Held(id) => return Ok(Some(id)),
             SnapshotAnswer::Accepted(sink) => sink,
         };
