@@ -22,7 +22,8 @@ pub(crate) fn defer_copies(
 ) -> Result<Vec<Removal>> {
     let mut removals = Vec::new();
     let mut list_room = shortage.list_room();
-    if list_room == 0 {
+    let records = changes.iter().filter(|change| change.record.is_none()).flat_map(|change| &change.prev);
+    if list_room == 0 || shortage.prefers_copy(records.map(|prev| record_len(prev)).sum()) {
         return Ok(removals);
     }
     let deleted: HashSet<_> =

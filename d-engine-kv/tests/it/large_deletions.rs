@@ -191,6 +191,20 @@ fn after_many_deletions_in_a_shortage_leases_expire_only_once_the_history_is_com
 }
 
 #[test]
+fn a_long_list_of_removals_is_rewritten_only_to_avoid_a_larger_copy() {
+    let store = TestStore::with_views();
+    let machine = filled(&store, history(), b"v");
+    run(&machine, put("long", &"v".repeat(500_000)));
+    machine.limit_history_copies(Some(0));
+    outcomes(&machine, KEYS as u64 + 4, &Vec::from_iter((0..2_500).map(|number| delete(&key(number)))));
+    let before = copies(&store);
+    run(&machine, delete("long"));
+    assert_eq!(copies(&store), before);
+    run(&machine, delete(&key(2_500)));
+    assert_eq!(copies(&store), before + 1);
+}
+
+#[test]
 fn a_large_deletion_returns_previous_records_up_to_the_limit() {
     let with_prevs = || KvCommand::DeleteRange(KvDelete::new(KeySpan::ALL, true));
     let machine = filled(&TestStore::with_views(), history(), &[0; 1_000]);

@@ -10,7 +10,9 @@ use crate::store::removal::Removal;
 
 /// The size of the list from which the history must be compacted: about a thousand deletions of short keys.
 const COMPACTION_LIST_BYTES: usize = 64 << 10;
-/// The size of the list from which records are copied after all. The difference is for the deletions in flight.
+/// The size of the list from which a chunk copies its records if that writes less. The difference is for the deletions in flight.
+const LONG_LIST_BYTES: usize = 128 << 10;
+/// The size of the list from which all records are copied.
 const LIST_BYTES_MAX: usize = 1 << 20;
 const UNLIMITED: u64 = u64::MAX;
 
@@ -50,6 +52,11 @@ impl Shortage {
     /// How many bytes the list may grow by in order to avoid copies; 0 without a shortage.
     pub(crate) fn list_room(&self) -> usize {
         if self.is_active() { LIST_BYTES_MAX.saturating_sub(self.list_bytes.load(SeqCst)) } else { 0 }
+    }
+
+    /// Whether to copy `bytes` rather than rewrite a long list. No leader limits the list of a follower outside its quorum.
+    pub(crate) fn prefers_copy(&self, bytes: usize) -> bool {
+        self.list_bytes.load(SeqCst) >= LONG_LIST_BYTES.max(bytes)
     }
 
     pub(crate) fn needs_compaction(&self) -> bool {
