@@ -21,6 +21,7 @@ use crate::app::{self, Attached, Handler};
 use crate::apply::writer::Writer;
 use crate::format::cluster_label;
 use crate::format::layout::Bookkeeping;
+use crate::leases::size::is_small;
 use crate::read::digest;
 use crate::read::reads::Reads;
 use crate::shared::Shared;
@@ -163,6 +164,12 @@ impl KvStateMachine {
     pub fn limit_history_copies(&self, bytes: Option<u64>) {
         // A store in memory moves a record without using the disk.
         self.shared.store.shortage.limit_copies(bytes.filter(|_| self.writer.is_on_disk()));
+    }
+
+    /// Whether a lease is known to hold so little data that it may be revoked during any shortage of space. Reads the store.
+    #[doc(hidden)]
+    pub fn is_small_lease(&self, id: u64) -> bool {
+        is_small(&*self.shared.store, id).unwrap_or(false)
     }
 
     /// Applies as many leading entries as fit in memory with their responses, and at least one, and returns their results. The

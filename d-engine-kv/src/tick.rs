@@ -11,6 +11,7 @@ use d_engine_core::{Error, KvCommand, KvStore};
 use crate::apply::writer::Writer;
 use crate::format::layout::advertised_key;
 use crate::history::clock::{AGES_NODE, HistoryClock};
+use crate::leases::size::is_small;
 use crate::sessions::idle::IdleClock;
 use crate::shared::Shared;
 use crate::watch::progress::ProgressClock;
@@ -105,7 +106,14 @@ impl Ticker {
             clocks.sessions.due(at, &live.tables.sessions, it.results, it.result_bytes.min(room))
         });
         // A late expiry is safe, whereas one that fills the disk would block the compaction that follows it in the log.
-        let leases = if shortage.needs_compaction() { Vec::new() } else { lease_clock.due(now, &keys_of) };
+        // Locks must still be released. Keys with their own TTL wait however small they are, because a cache has millions.
+        let has_room = !shortage.needs_compaction();
+        if has_room {
+            lease_clock.resume_postponed();
+        }
+        let is_granted = |id: u64| live.tables.leases.get(id).is_some_and(|lease| !lease.owned);
+        let may_expire = |id: u64| has_room || is_granted(id) && is_small(&*shared.store, id).unwrap_or(false);
+        let leases = lease_clock.due(now, &keys_of, &may_expire);
         leases.iter().chain(&history).chain(&closed).map(KvCommand::encode).collect()
     }
 

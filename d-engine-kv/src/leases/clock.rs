@@ -59,6 +59,8 @@ pub(crate) struct LeaseClock {
     ends: BTreeSet<(Duration, u64)>,
     /// Those that last long by the time at which to tell the log what is left.
     notes: BTreeSet<(Duration, u64)>,
+    /// The leases that are due but may not expire yet. They are not in `ends`, so that they do not delay the others.
+    postponed: BTreeSet<u64>,
     expiry_len: usize,
 }
 
@@ -72,6 +74,7 @@ impl Default for LeaseClock {
             fresh: Vec::new(),
             ends: BTreeSet::new(),
             notes: BTreeSet::new(),
+            postponed: BTreeSet::new(),
             expiry_len: EXPIRY_LEN.0,
         }
     }
@@ -105,6 +108,7 @@ impl LeaseClock {
         }
         if let Some(count) = self.counts.remove(&id) {
             self.ends.remove(&(count.due, id));
+            self.postponed.remove(&id);
             if let Some(note) = count.note {
                 self.notes.remove(&(note, id));
             }
@@ -125,8 +129,21 @@ impl LeaseClock {
         Some(u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// The commands to propose at `now`. `keys_of` returns the number of keys that a lease has.
-    pub(crate) fn due(&mut self, now: Duration, keys_of: &dyn Fn(u64) -> u64) -> Vec<KvCommand> {
+    /// Makes the postponed leases due again.
+    pub(crate) fn resume_postponed(&mut self) {
+        for id in std::mem::take(&mut self.postponed) {
+            self.ends.extend(self.counts.get(&id).map(|count| (count.due, id)));
+        }
+    }
+
+    /// The commands to propose at `now`. `keys_of` returns the number of keys that a lease has. A lease that `may_expire` rejects
+    /// is postponed.
+    pub(crate) fn due(
+        &mut self,
+        now: Duration,
+        keys_of: &dyn Fn(u64) -> u64,
+        may_expire: &dyn Fn(u64) -> bool,
+    ) -> Vec<KvCommand> {
         if !self.leads {
             return Vec::new();
         }
@@ -136,7 +153,7 @@ impl LeaseClock {
         let mut commands = Vec::new();
         self.has_listened = gap > GAP_MAX && !self.has_listened;
         if !self.has_listened
-            && let Some(expire) = self.expire(keys_of)
+            && let Some(expire) = self.expire(keys_of, may_expire)
         {
             commands.push(expire);
         }
@@ -162,7 +179,7 @@ impl LeaseClock {
         }
     }
 
-    fn expire(&mut self, keys_of: &dyn Fn(u64) -> u64) -> Option<KvCommand> {
+    fn expire(&mut self, keys_of: &dyn Fn(u64) -> u64, may_expire: &dyn Fn(u64) -> bool) -> Option<KvCommand> {
         let mut leases = Vec::new();
         let (mut lost, mut keys) = (false, 0);
         while let Some((due, id)) = self.ends.first().copied()
@@ -172,8 +189,12 @@ impl LeaseClock {
         {
             self.ends.pop_first();
             let Some(count) = self.counts.get_mut(&id) else { continue };
-            leases.push(LeaseMark { id, began: count.began });
             keys += keys_of(id);
+            if !may_expire(id) {
+                self.postponed.insert(id);
+                continue;
+            }
+            leases.push(LeaseMark { id, began: count.began });
             lost |= std::mem::replace(&mut count.proposed, true);
             count.due = self.now + RETRY_AFTER;
             self.ends.insert((count.due, id));

@@ -1,4 +1,5 @@
 //! Leases: the replicated table, and the clock with which the leader expires them.
 
 pub(crate) mod clock;
+pub(crate) mod size;
 pub(crate) mod table;

@@ -7,7 +7,7 @@ use d_engine_core::command::{
     KeySpan, KvChange, KvDelete, KvOp, KvOpResult, KvPut, KvRange, KvTxn, LeaseChoice, WatchEnd, WatchMessage,
 };
 use d_engine_core::{
-    Direction, KeyRange, KvAnswer, KvCommand, KvOutcome, KvQuery, KvReject, KvStore, StateMachine, WriteOp,
+    Direction, KeyRange, KvAnswer, KvCommand, KvOutcome, KvQuery, KvReject, KvRequest, KvStore, StateMachine, WriteOp,
 };
 use d_engine_kv::KvStateMachine;
 
@@ -176,7 +176,7 @@ fn deleted_records_stay_in_place_until_a_shortage_ends() {
 }
 
 #[test]
-fn after_many_deletions_in_a_shortage_leases_expire_only_once_the_history_is_compacted() {
+fn after_many_deletions_in_a_shortage_large_leases_expire_only_once_the_history_is_compacted() {
     let machine = filled(&TestStore::with_views(), history(), b"v");
     machine.limit_history_copies(Some(0));
     outcomes(&machine, KEYS as u64 + 3, &Vec::from_iter((0..1_500).map(|number| delete(&key(number)))));
@@ -202,6 +202,27 @@ fn a_long_list_of_removals_is_rewritten_only_to_avoid_a_larger_copy() {
     assert_eq!(copies(&store), before);
     run(&machine, delete(&key(2_500)));
     assert_eq!(copies(&store), before + 1);
+}
+
+#[test]
+fn the_lease_of_a_lock_expires_while_a_compaction_is_needed() {
+    let machine = filled(&TestStore::with_views(), history(), b"v");
+    run(&machine, KvCommand::LeaseGrant { id: 2, ttl_ms: 1_000 });
+    let mut lock = KvPut::new("lock", "holder");
+    lock.lease = LeaseChoice::Attach(2);
+    run(&machine, KvCommand::PutWith(lock));
+    machine.limit_history_copies(Some(0));
+    outcomes(&machine, KEYS as u64 + 5, &Vec::from_iter((0..1_500).map(|number| delete(&key(number)))));
+    assert!(machine.key_value_counts().unwrap().needs_compaction);
+    assert_eq!([1, 2].map(|id| machine.is_small_lease(id)), [false, true]);
+    let keys = machine.len();
+    for now in (0..20).map(|tick| Duration::from_millis(100 * tick)) {
+        machine.leadership(true, now);
+        for command in machine.due(now) {
+            run(&machine, KvRequest::decode_bytes(command).unwrap().command);
+        }
+    }
+    assert_eq!(machine.len(), keys - 1);
 }
 
 #[test]

@@ -11,6 +11,7 @@ use super::history_reservation::{Reservation, has_op};
 use super::quota::adds_data;
 use super::store_limits::check_fits;
 use crate::apply::machine::built_in_behind_wrappers;
+use crate::apply::read_pool::job;
 use crate::host::room::Level;
 use crate::node_core::NodeCore;
 
@@ -31,7 +32,7 @@ impl NodeCore {
             self.confirm_members().await;
             check_fits(command, self.is_known_to_speak_key_value(), self.store_limits())?;
         }
-        self.check_space(command)?;
+        self.check_space(command).await?;
         self.check_quota(command)?;
         let Some(copying) = self.copying(command) else { return Ok(None) };
         self.reserve_copies(copying).await
@@ -48,7 +49,7 @@ impl NodeCore {
     }
 
     /// Rejects a key-value command that needs room if this node is the leader, and it or its quorum is short of space.
-    fn check_space(&self, command: &Bytes) -> Result<()> {
+    async fn check_space(&self, command: &Bytes) -> Result<()> {
         if !self.view.space.is_short() || self.view.leader() != Some(self.id()) || !self.is_known_to_speak_key_value() {
             return Ok(());
         }
@@ -59,6 +60,7 @@ impl NodeCore {
         } else if deletes_keys(&request.command)
             && let Some(counts) = self.call_machine(|machine| machine.key_value_counts())?
             && counts.needs_compaction
+            && !self.revokes_small_lease(&request.command).await
         {
             format!(
                 "The history still holds the deleted values; compact it (d-engine compact {}) before you delete more keys",
@@ -73,6 +75,17 @@ impl NodeCore {
             "the disk is full (no space left for more data on {}), so the write had no effect. {advice}",
             nodes.join(" and ")
         )))
+    }
+
+    /// Whether the command revokes a lease with little data, as the release of a lock does.
+    async fn revokes_small_lease(&self, command: &KvCommand) -> bool {
+        let KvCommand::LeaseRevoke { id } = *command else { return false };
+        let (read, is_small) =
+            job(move |machine| built_in_behind_wrappers(machine).is_some_and(|it| it.is_small_lease(id)));
+        if self.reads.submit([read]).is_err() {
+            return false;
+        }
+        matches!(is_small.await, Ok(Ok(true)))
     }
 
     /// Keeps deletions from filling the disk during a shortage. A leader also does so for its quorum, and so learns when the other
