@@ -8,11 +8,11 @@ use bytes::Bytes;
 use d_engine_api::admission::Forward;
 use d_engine_api::{ClientError, Result, SnapshotAnswer, SnapshotOffer, SnapshotSink, SnapshotSource};
 use d_engine_core::{KvCommand, LogId, SnapshotMetadata};
-use d_engine_raft::{Input, NodeId};
+use d_engine_raft::{Input, NodeId, Rejection};
 use tokio::time::Instant;
 
 use crate::damage::is_disk_full;
-use crate::event_loop::Kind;
+use crate::event_loop::{Kind, Refusal};
 use crate::node_core::NodeCore;
 use crate::snapshots::store::room::Job;
 use crate::snapshots::store::{Record, SnapshotStore};
@@ -28,6 +28,10 @@ impl NodeCore {
     pub(crate) async fn snapshot(&self) -> Result<LogId> {
         let _permit = self.serving()?.admit(Kind::Other, 0)?;
         let reply = self.serving()?.snapshot()?.await;
+        // The rejection's own message describes a failed node, whereas only the snapshot has failed.
+        if let Err(Refusal::Rejected(Rejection::Unavailable { why })) = reply {
+            return Err(ClientError::unavailable(why));
+        }
         match self.outcome_of_read(reply)? {
             Attempt::Done(at) => Ok(at),
             Attempt::NotLeader => Err(self.not_leader()),
