@@ -177,6 +177,9 @@ async fn run(setup: Setup) -> Started {
         })
     });
 
+    if let Some(dir) = &dir {
+        tasks::measure_space(&node, dir.clone());
+    }
     node.transport.begin(&events, Arc::new(Service(Arc::downgrade(&node))));
 
     let runtime = Handle::current();

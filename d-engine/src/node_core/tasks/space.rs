@@ -27,13 +27,16 @@ const SHORT_INTERVAL: Duration = Duration::from_millis(50);
 /// The subdirectories that may be volumes of their own. A full volume of snapshots holds back only the jobs that write to it.
 const STORES: [&str; 3] = ["log", "kv", "state"];
 
-/// Returns the task. The first measurement is taken now, so that it precedes the first write.
-pub(super) fn watch(node: &Arc<NodeCore>, dir: OpenDirectory) -> impl Future<Output = ()> + use<> {
-    let counts = node.call_machine(|machine| machine.key_value_counts()).ok().flatten();
-    let is_data_on_disk = counts.is_some_and(|counts| counts.memory_bytes.is_none());
-    let mut gauge = Gauge { dir, is_data_on_disk, room: Room::default(), can_reserve: true };
+/// Takes the first measurement. It must precede the replay of the log, whose deletions could otherwise fill the disk.
+pub(crate) fn measure_space(node: &NodeCore, dir: OpenDirectory) {
+    let mut gauge = Gauge::new(node, dir);
     gauge.measure(false);
     node.note_room(gauge.room);
+}
+
+/// Returns the task that takes the later measurements.
+pub(super) fn watch(node: &Arc<NodeCore>, dir: OpenDirectory) -> impl Future<Output = ()> + use<> {
+    let mut gauge = Gauge::new(node, dir);
     let rounds = Rounds::of(node);
     async move {
         let interval = |room: Room| if room.level == Level::Ample { INTERVAL } else { SHORT_INTERVAL };
@@ -61,6 +64,12 @@ struct Gauge {
 }
 
 impl Gauge {
+    fn new(node: &NodeCore, dir: OpenDirectory) -> Self {
+        let counts = node.call_machine(|machine| machine.key_value_counts()).ok().flatten();
+        let is_data_on_disk = counts.is_some_and(|counts| counts.memory_bytes.is_none());
+        Self { dir, is_data_on_disk, room: node.view.space.room(), can_reserve: true }
+    }
+
     /// `is_blocked` means that a store has refused a write for lack of space. A disk quota shows only in that way.
     fn measure(&mut self, is_blocked: bool) {
         let Ok(root) = self.dir.locate(self.dir.path()) else { return };
