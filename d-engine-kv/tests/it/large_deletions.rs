@@ -7,12 +7,16 @@ use d_engine_core::command::{
     KeySpan, KvChange, KvDelete, KvOp, KvOpResult, KvPut, KvRange, KvTxn, LeaseChoice, WatchEnd, WatchMessage,
 };
 use d_engine_core::{
-    Direction, KeyRange, KvAnswer, KvCommand, KvOutcome, KvQuery, KvReject, KvRequest, KvStore, StateMachine, WriteOp,
+    Direction, Error, KeyRange, KvAnswer, KvCommand, KvOutcome, KvQuery, KvReject, KvRequest, KvStore, StateMachine,
+    WriteOp,
 };
 use d_engine_kv::KvStateMachine;
 
+use crate::support::hooked::{HookedStore, SortedPairs, StoreHooks};
 use crate::support::mailbox::{Mailbox, from, watch, watch_with};
-use crate::support::{TestStore, apply, ask, delete, digest, entries, machine_on, outcomes, put, value};
+use crate::support::{
+    TestStore, apply, ask, delete, digest, entries, install, machine_on, outcomes, put, snapshot, value,
+};
 
 const KEYS: usize = 6_000;
 
@@ -341,4 +345,24 @@ fn the_counted_size_of_the_data_equals_the_measured_one() {
         machine.flush().unwrap();
         assert_eq!(tick(&machine_on(store)), Some(counted), "a clean shutdown spares the survey");
     }
+}
+
+struct NoRoomForSnapshots;
+
+impl StoreHooks for NoRoomForSnapshots {
+    fn replace_all(&self, _: &dyn KvStore, _: &mut SortedPairs<'_>) -> Result<(), Error> {
+        Err(Error::NoSpace { doing: "replacing the contents".into() })
+    }
+}
+
+#[test]
+fn upkeep_continues_after_a_snapshot_has_not_fitted() {
+    let dir = tempfile::tempdir().unwrap();
+    let metadata = snapshot(&filled(&TestStore::with_views(), history(), b"v"), dir.path());
+    let machine = machine_on(HookedStore::new(TestStore::with_views(), NoRoomForSnapshots));
+    run(&machine, put("old", "v"));
+    assert!(matches!(install(&machine, &metadata, dir.path()), Err(Error::NoSpace { .. })));
+    (0..3).for_each(|_| machine.leadership(false, Duration::ZERO));
+    assert!(machine.key_value_counts().unwrap().data_bytes.is_some());
+    assert_eq!(value(&machine, "old").as_deref(), Some("v"));
 }
