@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use super::location::why_no_server;
+use super::location::{is_external, why_no_server};
 use super::strace::disk_model::{DiskModel, Survivors};
 use super::strace::syscalls::Call;
 use super::strace::{Images, Step, Traced};
@@ -60,18 +60,25 @@ pub(crate) async fn name_is_synced<S: Subject>(law: CrashLaw<'_, S>) -> Result<O
     while replay.step()?.is_some() {}
     expect_synced(&images, &replay.disk, replay.state(), "the first flush()").await?;
     setup.remove(&traced.place)?;
-    let traced = Traced::run(&setup, &[(Style::Mixed, 0)])?;
-    let mut replay = traced.replay(&setup);
+    first_open_on_server(&setup, &images).await
+}
+
+/// The images may all name the same data, so none of them is written to.
+async fn first_open_on_server<S: Subject>(setup: &Setup<'_, S>, images: &Images<'_, S>) -> Result<Outcome, Early> {
+    let traced = Traced::run(setup, &[(Style::Mixed, 0)])?;
+    let mut replay = traced.replay(setup);
+    let mut is_checked = false;
     let mut random = fastrand::Rng::with_seed(1);
     while let Some(step) = replay.step()? {
         let Step::Changed(call) = step else { continue };
-        for (what, mut survivors) in crashes(&setup, &mut random) {
+        is_checked = true;
+        for (what, mut survivors) in crashes(setup, &mut random) {
             let when = format!("after {what} immediately following {} in the first open", words(&call));
             let subject = images.make(&replay.disk, &mut *survivors)?;
             setup.expect_state(&subject, &[subject.empty()], &when).await?;
         }
     }
-    held()
+    if is_checked { held() } else { not_checked(NO_CHANGE) }
 }
 
 pub(super) async fn expect_synced<S: Subject>(
@@ -103,7 +110,10 @@ pub(super) async fn expect_synced<S: Subject>(
 
 /// A kill or a loss of power at any system call of the very first open leaves a store that opens, is empty and can be used.
 pub(crate) async fn first_open<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Early> {
-    let setup = Setup::new(law).await?;
+    let setup = Setup::local_or_external(law).await?;
+    if is_external(&setup.subject).await {
+        return first_open_on_server(&setup, &Images::new(&setup)?).await;
+    }
     let traced = Traced::run(&setup, &[(Style::Mixed, 0)])?;
     let images = Images::new(&setup)?;
     let mut random = fastrand::Rng::with_seed(1);

@@ -118,6 +118,8 @@ macro_rules! __kv_store_laws {
                 a_rejected_write_is_an_error
                 a_lost_connection_is_safe_to_retry
                 a_late_write_changes_nothing
+                a_late_response_is_discarded
+                a_large_write_is_all_or_nothing
                 bulk_reads_share_round_trips
             }
         }
@@ -156,8 +158,12 @@ impl KvStoreTestSuite {
 
 impl<B: KvStoreBuilder> Suite<B> for KvStoreTestSuite {
     const NAME: &'static str = SUITE;
-    const ADDED_LAWS: &'static [&'static str] =
-        &["two_directories_are_independent", "a_store_moves_with_its_directory", "what_open_shows_is_durable"];
+    const ADDED_LAWS: &'static [&'static str] = &[
+        "two_directories_are_independent",
+        "a_store_moves_with_its_directory",
+        "what_open_shows_is_durable",
+        "a_checkpoint_keeps_its_contents",
+    ];
 
     fn laws() -> Vec<Law<B>> {
         crate::__kv_store_laws! { __laws { laws } }

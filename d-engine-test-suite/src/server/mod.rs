@@ -62,6 +62,13 @@ macro_rules! server_laws {
             a_late_write_changes_nothing = network::late,
                 "a request on a lost connection can still arrive; number the writes and let the server refuse an old one, \
                  or wait until the old session has ended";
+            /// A response that arrives after its call has timed out is not taken for that of a later call.
+            a_late_response_is_discarded = network::stalled,
+                "on a connection that is reused after a timeout, each call can get the previous call's response; \
+                 close the connection, or match responses to requests";
+            /// A write of thousands of items that loses its connection takes effect completely or not at all.
+            a_large_write_is_all_or_nothing = network::large,
+                "a node cannot detect a partial write; if a write needs several requests, commit them in one transaction";
             /// `get_many` and `get_entries` need fewer round trips than they return items.
             bulk_reads_share_round_trips = network::round_trips,
                 "a node reads many keys or entries for each batch, and the default `get_many` sends one request per key";

@@ -1,16 +1,27 @@
-//! Connections that break in the middle of a call.
+//! Connections that break or stall in the middle of a call.
+
+use std::collections::BTreeSet;
 
 use super::handle::{Handle, Kind, is_retryable};
-use super::proxy::{Fault, Proxy};
+use super::proxy::{Fault, Proxy, STALL_MAX};
 use super::rig::{Rig, Verdict};
 use super::store::{DataRead, EngineRead, Method, State, Store, key};
 use crate::kv_store_test::call::{KvCall, Replace};
 use crate::model::races::wait;
 use crate::model::{Checked, is_quick};
-use crate::suite::law::{Early, held, not_checked};
+use crate::suite::law::{Early, held, not_checked, panicked};
 
 /// Only the first requests of a call are disturbed, in case a store sends others in the background.
 const REQUESTS_MAX: usize = 24;
+
+/// The result of a call for which a fault was armed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Call {
+    /// The call sent too few requests to meet the fault.
+    Undisturbed,
+    Succeeded,
+    Failed,
+}
 
 pub(crate) fn cut(rig: &Rig<'_>) -> Verdict {
     let proxy = start(rig)?;
@@ -43,6 +54,53 @@ pub(crate) fn late(rig: &Rig<'_>) -> Verdict {
     held()
 }
 
+/// Each method has its own thread, store and proxy, so that the law waits only once.
+pub(crate) fn stalled(rig: &Rig<'_>) -> Verdict {
+    drop(start(rig)?);
+    let runtime = tokio::runtime::Handle::current();
+    let stall = |method| {
+        let _runtime = runtime.enter();
+        at_request(rig, &Proxy::start(), method, Fault::LateResponse, 0)
+    };
+    let calls: Checked<Vec<_>> = std::thread::scope(|scope| {
+        let threads: Vec<_> = sample(rig).map(|method| scope.spawn(move || stall(method))).collect();
+        threads.into_iter().map(|thread| thread.join().map_err(|panic| panicked(&*panic))?).collect()
+    });
+    if calls?.contains(&Call::Failed) {
+        return held();
+    }
+    not_checked(format!("no call timed out within {STALL_MAX:?}; if the store has a timeout, shorten it for the tests"))
+}
+
+/// Cuts each atomic write of many items in its middle and near its end, where a store that splits it has committed a part.
+pub(crate) fn large(rig: &Rig<'_>) -> Verdict {
+    let proxy = start(rig)?;
+    let items = if is_quick() { 5_000 } else { 12_000 };
+    for method in rig.writes() {
+        let removes_items = match method {
+            Method::Write | Method::ReplaceAll(Replace::Atomically) | Method::ReplaceFrom => false,
+            Method::Truncate => true,
+            _ => continue,
+        };
+        let prepare = || -> Checked<Handle<'_>> {
+            let mut handle = Handle::filled(rig)?;
+            handle.state.items = Some(items);
+            if removes_items {
+                handle.must(Method::Write)?;
+            }
+            Ok(handle)
+        };
+        let mut undisturbed = prepare()?;
+        let count = proxy.count_requests(|| undisturbed.must(method))?;
+        // The last request may be a flush.
+        for request in BTreeSet::from([count / 2, count.saturating_sub(2), count.saturating_sub(1)]) {
+            disturb(&mut prepare()?, &proxy, method, Fault::PartialRequest, request)
+                .map_err(|violation| violation.with_note("size", format!("{items} items per write")))?;
+        }
+    }
+    held()
+}
+
 fn sample(rig: &Rig<'_>) -> impl Iterator<Item = Method> {
     let is_variant = |method: &Method| matches!(method, Method::ReplaceAll(Replace::InPlace | Replace::Unflushed));
     rig.methods.iter().copied().filter(move |method| !is_quick() || !is_variant(method))
@@ -50,32 +108,51 @@ fn sample(rig: &Rig<'_>) -> impl Iterator<Item = Method> {
 
 fn at_each_request(rig: &Rig<'_>, proxy: &Proxy, method: Method, fault: Fault) -> Checked {
     for request in 0..REQUESTS_MAX {
-        let mut handle = Handle::filled(rig)?;
-        // Opens any connections for reads.
-        handle.read_all()?;
-        handle.when = format!("after request {request} of {} {}", method.name(), fault.describe());
-        let possible = handle.outcomes(method);
-        proxy.arm(fault, request);
-        let failure = handle.first_failure(method)?;
-        if !proxy.disarm() {
+        if at_request(rig, proxy, method, fault, request)? == Call::Undisturbed {
             break;
         }
-        let result = match failure {
-            None => Ok(()),
-            // A retry would hide a partial write.
-            Some((failed, error)) if is_retryable(&error) && fault != Fault::PartialRequest => handle.commit(failed)?,
-            Some((_, error)) => Err(error),
-        };
-        match result {
-            Ok(()) => handle.read_all()?,
-            Err(error) => recover(&mut handle, error, fault, possible)?,
-        }
+    }
+    Ok(())
+}
+
+fn at_request(rig: &Rig<'_>, proxy: &Proxy, method: Method, fault: Fault, request: usize) -> Checked<Call> {
+    let mut handle = Handle::filled(rig)?;
+    // Opens any connections for reads.
+    handle.read_all()?;
+    let call = disturb(&mut handle, proxy, method, fault, request)?;
+    if call != Call::Undisturbed {
         handle.change()?;
         proxy.deliver();
         handle.read_all()?;
         handle.reopen()?;
     }
-    Ok(())
+    Ok(call)
+}
+
+/// Disturbs one request of a call, recovers like a node, and checks the contents.
+fn disturb(handle: &mut Handle<'_>, proxy: &Proxy, method: Method, fault: Fault, request: usize) -> Checked<Call> {
+    handle.when = format!("after request {request} of {} {}", method.name(), fault.describe());
+    let possible = handle.outcomes(method);
+    proxy.arm(fault, request);
+    let failure = handle.first_failure(method)?;
+    if !proxy.disarm() {
+        return Ok(Call::Undisturbed);
+    }
+    if fault == Fault::LateResponse {
+        proxy.deliver();
+    }
+    let call = if failure.is_some() { Call::Failed } else { Call::Succeeded };
+    let result = match failure {
+        None => Ok(()),
+        // A retry would hide a partial write.
+        Some((failed, error)) if is_retryable(&error) && fault != Fault::PartialRequest => handle.commit(failed)?,
+        Some((_, error)) => Err(error),
+    };
+    match result {
+        Ok(()) => handle.read_all()?,
+        Err(error) => recover(handle, error, fault, possible)?,
+    }
+    Ok(call)
 }
 
 /// Reopens a store whose call has failed.

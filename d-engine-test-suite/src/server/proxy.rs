@@ -19,6 +19,8 @@ use crate::model::Checked;
 
 /// A late request is delivered after this time at the latest, because its retry may be waiting for the old session to end.
 const DELAY_MAX: Duration = Duration::from_secs(2);
+/// A late response is delivered after this time at the latest, because the store may have no timeout.
+pub(super) const STALL_MAX: Duration = Duration::from_secs(7);
 /// How long to wait for the server's reaction to the last request of a connection. Part of a request gets no response.
 const REACTION_MAX: Duration = Duration::from_millis(500);
 /// Lets the responses to pipelined requests accumulate, so that they count as one round trip.
@@ -91,6 +93,8 @@ pub(super) enum Fault {
     PartialRequest,
     /// The client gets a closed connection, and the server gets the request later.
     LateRequest,
+    /// The connection stays open, and the client gets the response later.
+    LateResponse,
 }
 
 impl Fault {
@@ -99,6 +103,7 @@ impl Fault {
             Self::LostResponse => "lost its response",
             Self::PartialRequest => "was cut short",
             Self::LateRequest => "lost its connection and reached the server late",
+            Self::LateResponse => "got its response late",
         }
     }
 }
@@ -121,6 +126,7 @@ struct State {
     /// The server has not yet reacted to a disturbed request.
     is_pending: bool,
     is_holding: bool,
+    requests: usize,
     round_trips: Option<u64>,
     is_stopped: bool,
 }
@@ -141,12 +147,18 @@ impl Proxy {
         lock(&self.0.state).armed.take().is_none()
     }
 
-    /// Delivers a late request, if there is one, and waits for the server's reaction.
+    /// Delivers any late request or response, and waits for the server's reaction to a request.
     pub(super) fn deliver(&self) {
         let mut state = lock(&self.0.state);
         state.is_holding = false;
         self.0.changed.notify_all();
         drop(self.0.changed.wait_while(state, |state| state.is_pending));
+    }
+
+    pub(super) fn count_requests(&self, work: impl FnOnce() -> Checked) -> Checked<usize> {
+        let before = lock(&self.0.state).requests;
+        work()?;
+        Ok(lock(&self.0.state).requests - before)
     }
 
     pub(super) fn count_round_trips(&self, work: impl FnOnce() -> Checked) -> Checked<u64> {
@@ -181,7 +193,14 @@ where
                 thread::sleep(Duration::from_millis(1));
                 continue;
             };
-            let link = Link { shared: Arc::clone(&shared), client, server, close, is_cut: AtomicBool::new(false) };
+            let link = Link {
+                shared: Arc::clone(&shared),
+                client,
+                server,
+                close,
+                is_cut: AtomicBool::new(false),
+                is_stalled: AtomicBool::new(false),
+            };
             thread::spawn(move || link.relay());
         }
     });
@@ -195,6 +214,8 @@ struct Link<S> {
     close: Close<S>,
     /// Responses no longer reach the client.
     is_cut: AtomicBool,
+    /// The next response is late.
+    is_stalled: AtomicBool,
 }
 
 impl<S: Sync> Link<S>
@@ -219,17 +240,24 @@ where
         });
     }
 
-    /// Returns the first request that is to be disturbed.
+    /// Returns the request at which the connection is to be cut.
     fn forward_requests(&self) -> io::Result<(Fault, Vec<u8>)> {
         loop {
             let request = receive(&mut &self.client)?;
             let mut state = lock(&self.shared.state);
-            if let Some((fault, _)) = state.armed.take_if(|(_, passing)| *passing == 0) {
-                state.is_pending = true;
-                state.is_holding = fault == Fault::LateRequest;
-                return Ok((fault, request));
+            state.requests += 1;
+            match state.armed.take_if(|(_, passing)| *passing == 0) {
+                Some((Fault::LateResponse, _)) => {
+                    state.is_holding = true;
+                    self.is_stalled.store(true, Ordering::SeqCst);
+                }
+                Some((fault, _)) => {
+                    state.is_pending = true;
+                    state.is_holding = fault == Fault::LateRequest;
+                    return Ok((fault, request));
+                }
+                None => state.armed = state.armed.map(|(fault, passing)| (fault, passing - 1)),
             }
-            state.armed = state.armed.map(|(fault, passing)| (fault, passing - 1));
             drop(state);
             (&self.server).write_all(&request)?;
         }
@@ -238,21 +266,21 @@ where
     fn disturb(&self, fault: Fault, request: &[u8]) -> io::Result<()> {
         self.is_cut.store(true, Ordering::SeqCst);
         match fault {
-            Fault::LostResponse => (&self.server).write_all(request),
+            Fault::LostResponse | Fault::LateResponse => (&self.server).write_all(request),
             Fault::PartialRequest => {
                 (&self.server).write_all(&request[..request.len() * 2 / 3])?;
                 (self.close)(&self.server, Shutdown::Write)
             }
             Fault::LateRequest => {
                 (self.close)(&self.client, Shutdown::Both)?;
-                drop(
-                    self.shared
-                        .changed
-                        .wait_timeout_while(lock(&self.shared.state), DELAY_MAX, |state| state.is_holding),
-                );
+                self.hold(DELAY_MAX);
                 (&self.server).write_all(request)
             }
         }
+    }
+
+    fn hold(&self, limit: Duration) {
+        drop(self.shared.changed.wait_timeout_while(lock(&self.shared.state), limit, |state| state.is_holding));
     }
 
     fn forward_responses(&self) -> io::Result<()> {
@@ -260,6 +288,9 @@ where
             let response = receive(&mut &self.server)?;
             if self.is_cut.load(Ordering::SeqCst) {
                 return Ok(());
+            }
+            if self.is_stalled.swap(false, Ordering::SeqCst) {
+                self.hold(STALL_MAX);
             }
             let is_counted = lock(&self.shared.state).round_trips.as_mut().map(|count| *count += 1).is_some();
             if is_counted {

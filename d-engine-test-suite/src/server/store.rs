@@ -12,7 +12,7 @@ use crate::storage_engine_test::subject::{LogCall, LogState};
 
 /// Starts every key, value and entry, so that an error that quotes one can be recognised.
 pub(super) const PRIVATE: &str = "confidential";
-/// The number of pairs or entries in a write.
+/// The usual number of pairs or entries in a write.
 const ITEMS: u64 = 6;
 
 #[derive(Clone)]
@@ -28,6 +28,8 @@ pub(super) struct State {
     vote: Option<HardState>,
     /// Makes each write differ from the earlier ones.
     pub(super) writes: u64,
+    /// The size of each write, if it is not [`ITEMS`].
+    pub(super) items: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -164,7 +166,7 @@ impl Store {
 
 impl State {
     fn data_call(&self, method: Method) -> KvCall {
-        let pairs = |first: u64| (first..first + ITEMS).map(|number| (key(number), self.value()));
+        let pairs = |first: u64| (first..first + self.items.unwrap_or(ITEMS)).map(|number| (key(number), self.value()));
         match method {
             Method::Write => KvCall::puts(pairs(0)),
             Method::Delete => KvCall::Write(WriteBatch { ops: vec![WriteOp::Delete(key(1))] }),
@@ -177,11 +179,12 @@ impl State {
 
     fn log_call(&self, method: Method) -> LogCall {
         let last = self.log.last();
+        let items = self.items.unwrap_or(ITEMS);
         let middle = self.log.entries.get(self.log.entries.len() / 2).map_or(last, Entry::id);
         match method {
-            Method::Write => LogCall::Persist(self.entries(last.index + 1, ITEMS)),
+            Method::Write => LogCall::Persist(self.entries(last.index + 1, items)),
             Method::Truncate => LogCall::Truncate(middle.index),
-            Method::ReplaceFrom => LogCall::ReplaceFrom(middle.index, self.entries(middle.index, ITEMS)),
+            Method::ReplaceFrom => LogCall::ReplaceFrom(middle.index, self.entries(middle.index, items)),
             Method::Purge => LogCall::Purge(middle),
             Method::Reset => LogCall::Reset,
             _ => LogCall::Flush,

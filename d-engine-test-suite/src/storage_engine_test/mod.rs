@@ -126,6 +126,8 @@ macro_rules! __storage_engine_laws {
                 a_rejected_write_is_an_error
                 a_lost_connection_is_safe_to_retry
                 a_late_write_changes_nothing
+                a_late_response_is_discarded
+                a_large_write_is_all_or_nothing
                 bulk_reads_share_round_trips
             }
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::law::{LawResult, Outcome};
-use crate::crash::location::{LOCAL, UNKNOWN};
+use crate::crash::location::{EXTERNAL, LOCAL, UNKNOWN};
 
 /// The laws that apply only to a store on a server, by guarantee.
 const ON_A_SERVER: &[(&str, &[&str])] = &[
@@ -17,7 +17,11 @@ const ON_A_SERVER: &[(&str, &[&str])] = &[
     ("damage in the server", &["damage_in_the_server_is_corrupt"]),
     ("a full server", &["a_full_server_is_clean_and_retryable"]),
     ("rejected writes", &["a_rejected_write_is_an_error"]),
-    ("lost connections", &["a_lost_connection_is_safe_to_retry", "a_late_write_changes_nothing"]),
+    (
+        "lost connections",
+        &["a_lost_connection_is_safe_to_retry", "a_late_write_changes_nothing", "a_large_write_is_all_or_nothing"],
+    ),
+    ("timeouts", &["a_late_response_is_discarded"]),
     ("round trips", &["bulk_reads_share_round_trips"]),
 ];
 
@@ -27,12 +31,14 @@ const EVERYWHERE: &[(&str, &[&str])] = &[
     ("new and moved directories", &["two_directories_", "_its_directory"]),
     ("kill -9", &["kill_nine_"]),
     ("power loss", &["power_cut_", "what_open_shows_"]),
-    ("fsyncs", &["_is_synced"]),
-    ("partly written files", &["a_crash_in_", "copies_of_", "crash_images_", "a_torn_tail_"]),
+    ("system call traces", &["_is_synced"]),
+    ("a crash in the first open", &["_first_open_"]),
+    ("partly written files", &["copies_of_", "crash_images_", "a_torn_tail_"]),
     ("damaged files", &["damage_is_", "damage_below_", "unreadable_", "_over_damaged_"]),
     ("I/O errors", &["a_failed_write_", "a_failed_save_"]),
     ("disk space", &["a_full_disk_", "_disk_use"]),
     ("snapshots", &["_snapshot_"]),
+    ("checkpoints", &["a_checkpoint_"]),
     ("digests", &["_digest"]),
     ("reopening", &["reopen", "_durable_on_return", "_stay_away"]),
 ];
@@ -98,6 +104,7 @@ impl Summary {
             let is_uniform = self.0.iter().all(|(other, found)| guarantee_of(other) != guarantee || found == status);
             let name = match status {
                 Status::NotChecked(why) if why == LOCAL || why == UNKNOWN => "the rules for servers".into(),
+                Status::NotChecked(why) if why == EXTERNAL => "the rules for local files".into(),
                 _ if is_uniform => guarantee.into(),
                 Status::Held => format!("{guarantee} (in part)"),
                 _ => format!("`{law}`"),
@@ -137,6 +144,16 @@ mod tests {
   checked: kill -9, locking (in part)
   not checked: `a_second_process_is_locked` (no child)
   not checked: power loss (run as root)";
+        assert_eq!(summary.guarantees(), expected);
+    }
+
+    #[test]
+    fn the_laws_of_local_files_do_not_contradict_those_of_a_server() {
+        let mut summary = Summary::default();
+        summary.add("power_cut_keeps_the_vote", &held());
+        summary.add("a_saved_vote_is_synced", &not_checked(EXTERNAL));
+        summary.add("a_full_disk_is_clean_and_retryable", &not_checked(EXTERNAL));
+        let expected = format!("\n  checked: power loss\n  not checked: the rules for local files ({EXTERNAL})");
         assert_eq!(summary.guarantees(), expected);
     }
 }

@@ -255,22 +255,28 @@ pub async fn get_many_answers_in_order<B: KvStoreBuilder>(builder: &B) -> LawRes
     held()
 }
 
-const PAIRS_OF_A_ROUND: u64 = 200;
-const ROUNDS: u64 = 400;
-
 /// Reads that run concurrently with writes never see a partial batch.
 pub async fn reads_never_see_half_a_batch<B: KvStoreBuilder>(builder: &B) -> LawResult {
     let why =
         Why("a batch contains both the data and the last applied log id, so a partially visible batch exposes an \
         inconsistent state");
     let store = fresh(builder, why).await?;
+    race_batches(&*store, why, 200, 400)?;
+    // Large enough that a store may split a scan into pages, or a batch into parts.
+    race_batches(&*store, why, 2_500, 24)?;
+    held()
+}
+
+fn race_batches<S: KvStore>(store: &S, why: Why, pairs: u64, rounds: u64) -> Result<(), Violation> {
     let of_round = |round: u64| -> Vec<Pair> {
-        (0..PAIRS_OF_A_ROUND).map(|i| pair(crate::entries::key(i * 97), round.to_string())).collect()
+        (0..pairs).map(|i| pair(crate::entries::key(i * 97), round.to_string())).collect()
     };
     why.ok("write()", store.write(puts(&of_round(0))))?;
-    let race = Race::new(ROUNDS);
+    let race = Race::new(rounds);
     let (written, seen) = std::thread::scope(|scope| {
-        let readers = [(); 2].map(|()| scope.spawn(|| read_until(&*store, why, &race)));
+        let race = &race;
+        let readers = [Direction::Forward, Direction::Backward]
+            .map(|direction| scope.spawn(move || read_until(store, why, race, pairs, direction)));
         let write = |round: u64| {
             if !round.is_multiple_of(50) {
                 return why.ok("calling write() during concurrent reads", store.write(puts(&of_round(round))));
@@ -290,20 +296,16 @@ pub async fn reads_never_see_half_a_batch<B: KvStoreBuilder>(builder: &B) -> Law
     for read in seen {
         read.map_err(|_| why.violation("reads during concurrent writes do not panic", "a panic"))??;
     }
-    held()
+    Ok(())
 }
 
-fn read_until<S: KvStore>(store: &S, why: Why, race: &Race) -> Result<(), Violation> {
+fn read_until<S: KvStore>(store: &S, why: Why, race: &Race, pairs: u64, direction: Direction) -> Result<(), Violation> {
     let _part = race.join();
     while race.next_read() {
-        let found = why
-            .ok("calling scan() during concurrent writes", store.scan(KeyRange::ALL, usize::MAX, Direction::Forward))?;
-        let all = found.len() as u64 == PAIRS_OF_A_ROUND;
-        why.holds(
-            "scan() returns every key written by a batch",
-            all,
-            format!("{} of {PAIRS_OF_A_ROUND} keys", found.len()),
-        )?;
+        let found =
+            why.ok("calling scan() during concurrent writes", store.scan(KeyRange::ALL, usize::MAX, direction))?;
+        let all = found.len() as u64 == pairs;
+        why.holds("scan() returns every key written by a batch", all, format!("{} of {pairs} keys", found.len()))?;
         let other = found.iter().find(|(_, value)| *value != found[0].1);
         why.holds(
             "all values returned by scan() come from the same batch",

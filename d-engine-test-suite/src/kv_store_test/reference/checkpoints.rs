@@ -7,7 +7,7 @@ use super::{Store, observe};
 use crate::kv_store_test::call::{KvCall, Map};
 use crate::model::data::noise;
 use crate::model::{Checked, Checking, Place};
-use crate::suite::law::{Why, held};
+use crate::suite::law::{Why, held, not_checked};
 
 const WHY: Why = Why("the node purges its log up to a checkpoint, and rebuilds a lost store from it");
 
@@ -20,7 +20,9 @@ pub(crate) fn check(place: &dyn Place<Store>) -> Checking<'_> {
             store.call(WHY, map, KvCall::Flush)?;
             let (building, dir) = (root.path().join("building"), root.path().join(round.to_string()));
             match store.0.checkpoints().map(|checkpoints| checkpoints.save(&building)) {
-                None | Some(Err(Error::Unsupported { .. })) => return held(),
+                None | Some(Err(Error::Unsupported { .. })) => {
+                    return not_checked("the store does not support checkpoints");
+                }
                 Some(result) => WHY.ok("Checkpoints::save()", result)?,
             }
             WHY.ok("moving the checkpoint", std::fs::rename(&building, &dir).map_err(Error::from))?;

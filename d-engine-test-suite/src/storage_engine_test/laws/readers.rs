@@ -7,6 +7,7 @@ use d_engine_core::{LogStore, StorageEngine};
 use super::{StorageEngineBuilder, fresh};
 use crate::create_test_entry;
 use crate::entries::entries;
+use crate::model::races::{blocking, detach, wait};
 use crate::race::Race;
 use crate::suite::law::{LawResult, Violation, Why, held};
 use crate::suite::show::Show;
@@ -15,6 +16,9 @@ use crate::suite::show::Show;
 const BATCH: u64 = 128;
 const BATCHES: u64 = 200;
 const LOOKS: u32 = 30;
+/// Large enough that a store may split a read into pages, or a write into parts.
+const TAIL: u64 = 2_500;
+const TAILS: u64 = 12;
 
 /// Reads that run concurrently with writes never see a partial batch.
 pub async fn reads_never_see_half_a_batch<B: StorageEngineBuilder>(builder: &B) -> LawResult {
@@ -36,7 +40,40 @@ pub async fn reads_never_see_half_a_batch<B: StorageEngineBuilder>(builder: &B) 
     for read in seen {
         read.map_err(|panic| why.violation("reads during concurrent writes do not panic", panic.to_string()))??;
     }
+    blocking(move || replace_tails(log, why)).await?;
     held()
+}
+
+/// Replaces a long tail with one of a newer term, repeatedly, while another thread reads it.
+fn replace_tails(log: Arc<dyn LogStore>, why: Why) -> Result<(), Violation> {
+    let first = log.last_index() + 1;
+    let race = Arc::new(Race::new(TAILS));
+    let reader = detach({
+        let log = Arc::clone(&log);
+        let race = Arc::clone(&race);
+        move || read_tails(&*log, why, &race, first)
+    });
+    let part = race.join();
+    let written = std::iter::from_fn(|| race.next_write())
+        .try_for_each(|round| wait(log.replace_from(first, entries(first, first + TAIL - 1, round + 2))));
+    drop(part);
+    let read = reader.recv().expect("the thread always sends its result");
+    why.ok("calling replace_from() during concurrent reads", written).and(read)
+}
+
+fn read_tails(log: &dyn LogStore, why: Why, race: &Race, first: u64) -> Result<(), Violation> {
+    let _part = race.join();
+    while race.next_read() {
+        let found = why.ok("calling get_entries() during replace_from()", wait(log.get_entries(first..=u64::MAX)))?;
+        // The default `replace_from` truncates first.
+        let Some((start, end)) = found.first().zip(found.last()) else { continue };
+        why.holds(
+            &format!("during replace_from(), get_entries() returns all {TAIL} entries of one term, or none"),
+            found.len() as u64 == TAIL && found.iter().all(|entry| entry.term == start.term),
+            format!("{} entries from {} to {}", found.len(), start.id(), end.id()),
+        )?;
+    }
+    Ok(())
 }
 
 async fn write_batches<L: LogStore>(log: &L, why: Why, race: &Race) -> Result<(), Violation> {
