@@ -1,4 +1,4 @@
-//! Portable snapshots: the stored leases, sessions and records in the block format of `d-engine-core`, identical on
+//! Portable snapshots: the stored leases, sessions and records in the block format of `d-engine-types`, identical on
 //! every backend.
 //!
 //! The last applied entry and the revision are in the header, and the keys are counted on load, so the bookkeeping
