@@ -492,7 +492,7 @@ pub(super) const STEPS: &[Step] = &[
         Rocksdb,
         "rocksdb-nodes",
         "whole nodes and the binary on RocksDB",
-        Tests(concat!(rocksdb!(), "--test=it -- backends:: checkpoints:: engines:: full_disks:: log:: missing_parts:: released_data:: reopening:: volumes::")),
+        Tests(concat!(rocksdb!(), "--test=it -- backends:: checkpoints:: config:: engines:: full_disks:: log:: missing_parts:: released_data:: reopening:: volumes::")),
     ),
     on_rocksdb(Rocksdb, "rocksdb-doctests", "doctests with the RocksDB feature", Tests(concat!(rocksdb!(), "--doc"))),
     on_rocksdb(
