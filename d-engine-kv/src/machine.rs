@@ -21,6 +21,7 @@ use crate::app::{self, Attached, Handler};
 use crate::apply::writer::Writer;
 use crate::format::cluster_label;
 use crate::format::layout::Bookkeeping;
+use crate::history::recording::HistoryLayout;
 use crate::leases::size::is_small;
 use crate::read::digest;
 use crate::read::reads::Reads;
@@ -83,7 +84,16 @@ impl KvStateMachine {
         Ok(Self {
             writer,
             ticker: Ticker::new(),
-            shared: Shared { store, reads, lease_clock: Mutex::default(), watches, access, handler: None, app },
+            shared: Shared {
+                store,
+                history_layout: HistoryLayout::ByKey,
+                reads,
+                lease_clock: Mutex::default(),
+                watches,
+                access,
+                handler: None,
+                app,
+            },
             undo,
             compression: SnapshotCompression::None,
             running: AtomicBool::new(false),
@@ -123,6 +133,17 @@ impl KvStateMachine {
     #[must_use]
     pub fn with_scratch_directory(self, directory: impl Into<std::path::PathBuf>) -> Self {
         *lock(&self.undo.directory) = Some(directory.into());
+        self
+    }
+
+    /// Stores new history by revision, which saves two random writes per put. It has no effect on a store in memory.
+    ///
+    /// Version 0.3.3 and earlier refuse to open a store with such history. A node selects this for the data directories that it creates.
+    #[must_use]
+    pub fn with_history_by_revision(mut self) -> Self {
+        if self.writer.is_on_disk() {
+            self.shared.history_layout = HistoryLayout::ByRevision;
+        }
         self
     }
 

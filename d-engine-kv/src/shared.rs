@@ -7,6 +7,7 @@ use d_engine_core::sync::lock;
 use d_engine_core::{KvAnswer, KvQuery, LogId, Result};
 
 use crate::app::{self, Attached, Handler};
+use crate::history::recording::HistoryLayout;
 use crate::leases::clock::LeaseClock;
 use crate::read::query::answer;
 use crate::read::reads::Reads;
@@ -18,6 +19,7 @@ use crate::watch::Watches;
 /// The writer publishes each change to these parts.
 pub(crate) struct Shared {
     pub(crate) store: Arc<SweptStore>,
+    pub(crate) history_layout: HistoryLayout,
     pub(crate) reads: Reads,
     pub(crate) lease_clock: Mutex<LeaseClock>,
     pub(crate) watches: Watches,

@@ -7,7 +7,7 @@ use d_engine_core::{Direction, Error, KvView, Reader, Result, WriteBatch};
 
 use crate::access::Access;
 use crate::format::installed::{Installed, Parts};
-use crate::format::layout::{APP_KEY, BOOKKEEPING_KEY, Place, SETTINGS_KEY, StoreRange, advertised_key};
+use crate::format::layout::{APP_KEY, BY_REVISION_KEY, Place, SETTINGS_KEY, StoreRange, advertised_key, is_table_key};
 use crate::leases::table::Leases;
 use crate::sessions::Sessions;
 use crate::store::scan::Scan;
@@ -142,6 +142,8 @@ pub(crate) struct Tables {
     pub(crate) is_app_changed: bool,
     pub(crate) app_parts: Parts,
     pub(crate) settings: Settings,
+    /// Whether the store has [`BY_REVISION_KEY`].
+    pub(crate) has_history_by_revision: bool,
     /// What the store holds.
     stored: Settings,
 }
@@ -155,7 +157,8 @@ impl Tables {
         let mut tables = Self::default();
         let mut scan = Scan::new(view, StoreRange::internal(), Direction::Forward, usize::MAX);
         while let Some((key, value)) = scan.next_pair()? {
-            if key != BOOKKEEPING_KEY {
+            tables.has_history_by_revision |= key == BY_REVISION_KEY;
+            if is_table_key(&key) {
                 tables.take_in(&key, &value)?;
             }
         }

@@ -15,7 +15,8 @@ use crate::chunk::overlay::{Deferral, Overlay};
 use crate::format::layout::Bookkeeping;
 use crate::history::change::Change;
 use crate::history::deferred::{self, Deferred};
-use crate::history::past;
+use crate::history::recording;
+use crate::shared::Shared;
 use crate::tables::Tables;
 
 /// The effects of the first part of a chunk, not yet written.
@@ -44,15 +45,16 @@ pub(crate) struct Evaluated {
 /// `Invalid` for indexes that do not increase and for entries that are no commands; `Unsupported` for a command of a newer
 /// version; what the store says.
 pub(crate) fn evaluate(
-    store: &dyn KvStore,
+    shared: &Shared,
     book: Bookkeeping,
     tables: &mut Tables,
     chunk: &[Entry],
     budget: Budget<'_>,
     deferral: Deferral<'_>,
-    handler: Option<&dyn Handler>,
 ) -> Result<Evaluated> {
     check(chunk)?;
+    let store: &dyn KvStore = &*shared.store;
+    let handler = shared.handler.as_deref();
     let mut overlay = Overlay::new(store, book, chunk.len(), budget, deferral);
     let skipped = chunk.partition_point(|entry| entry.index <= book.last_applied.index);
     let mut responses = Vec::with_capacity(chunk.len());
@@ -86,9 +88,7 @@ pub(crate) fn evaluate(
     let batch = match chunk[skipped..responses.len()].last() {
         Some(last) => {
             book.last_applied = last.id();
-            if tables.settings.history.is_some() {
-                past::keep(&changes, store, &mut batch);
-            }
+            recording::keep(&changes, &deferred, shared.history_layout, tables, store, &mut batch)?;
             deferred::keep(&mut deferred, &changes, tables.settings.history.is_some(), &mut batch);
             tables.write(&mut batch);
             let (key, value) = book.to_pair();

@@ -173,8 +173,7 @@ impl Writer {
         let mut size = self.records_size.as_ref().map(lock);
         let record_len_max = size.as_deref().map(|size| |key: &[u8]| size.record_len_max(key, self.value_len_max));
         let budget = Budget::new(self.budget_bytes, record_len_max.as_ref().map(|len_max| len_max as RecordLenMax<'_>));
-        let mut evaluated =
-            evaluate(&*shared.store, before, &mut live.tables, chunk, budget, deferral, shared.handler.as_deref())?;
+        let mut evaluated = evaluate(shared, before, &mut live.tables, chunk, budget, deferral)?;
         if let Some(mut batch) = evaluated.batch {
             let mut removals: Vec<_> = evaluated.deferred.iter().map(|deletion| deletion.removal.clone()).collect();
             if live.tables.settings.history.is_some() {

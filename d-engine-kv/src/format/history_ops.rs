@@ -4,6 +4,7 @@ use bytes::Bytes;
 use d_engine_core::{SHORT_VALUE_MAX, WriteBatch, WriteOp};
 
 use crate::format::layout::{put_revision_key, put_version_key};
+use crate::format::revision_list::{Listed, RevisionList, list_key};
 
 /// Operations that have not been added to a batch yet.
 pub(crate) struct HistoryOps<'a> {
@@ -32,6 +33,12 @@ impl<'a> HistoryOps<'a> {
     pub(crate) fn put_list<'k>(&mut self, revision: u64, user_keys: impl Iterator<Item = &'k [u8]>) {
         let key_len = self.append(|out| put_revision_key(out, revision));
         let len = self.append(|out| user_keys.for_each(|key| list_key(key, out)));
+        self.ops.push((key_len, Op::PutList(len)));
+    }
+
+    pub(crate) fn put_inline_list(&mut self, revision: u64, changes: &[Listed<'_>]) {
+        let key_len = self.append(|out| put_revision_key(out, revision));
+        let len = self.append(|out| RevisionList::encode(changes, out));
         self.ops.push((key_len, Op::PutList(len)));
     }
 
@@ -73,10 +80,4 @@ impl<'a> HistoryOps<'a> {
         write(&mut self.buffer);
         self.buffer.len() - before
     }
-}
-
-/// Appends a key to the list of a revision.
-pub(crate) fn list_key(user_key: &[u8], list: &mut Vec<u8>) {
-    list.extend_from_slice(&(user_key.len() as u32).to_le_bytes());
-    list.extend_from_slice(user_key);
 }

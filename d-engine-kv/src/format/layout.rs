@@ -12,14 +12,15 @@
 //! | `0x00 "U"` + name | the user: its permissions, and hashes of its secrets |
 //! | `0x00 "access"` | whether access control is on |
 //! | `0x00 "app"` | the installed application: its name, version and time (`installed.rs`) |
+//! | `0x00 "history-by-revision"` | empty: marks that lists may have inline records; not part of the replicated state |
 //! | `0x00 "removals"` | large deletions whose records are still stored (`removal.rs`); not part of the replicated state |
 //! | `0x00 "settings"` | replicated settings: session limit, next lease, history, the revision bump after a restore |
 //! | `0x00 "state"` | the bookkeeping record: last applied entry, revision, number of keys |
 //! | `0x00 "stubs"` | the keys whose values are still staged (`staging.rs`); not part of the replicated state |
 //! | `0x01` + user key | that key's record |
-//! | `0x02` + escaped user key + `0x00 0x01` + revision | the key's record before that revision changed it; empty if there was none |
+//! | `0x02` + escaped user key + `0x00 0x01` + revision | the key's record before that revision changed it, unless it is inline; empty if there was none |
 //! | `0x03` + number | the watch history, saved across a restart; not part of the replicated state |
-//! | `0x04` + revision | the keys that it changed, each prefixed with its length (u32, little-endian) |
+//! | `0x04` + revision | the keys that it changed, and the replaced records that are inline (`revision_list.rs`) |
 //! | `0x05 "cluster"` | the cluster that the state belongs to (`cluster_label.rs`); not part of the replicated state |
 //! | `0x05 "size"` | the size of the records at the last clean shutdown (`records_size.rs`); not part of the replicated state |
 //! | `0x05 "staged/"` + number | a value of an entry that exceeds the memory budget (`staging.rs`); not part of the replicated state |
@@ -40,6 +41,8 @@ use d_engine_core::{Direction, Error, KeyRange, KvView, LogId, Reader, Result};
 
 /// Key of the bookkeeping record.
 pub(crate) const BOOKKEEPING_KEY: &[u8] = b"\x00state";
+/// Written with the first inline record. Versions that do not know this key refuse to open the store.
+pub(crate) const BY_REVISION_KEY: &[u8] = b"\x00history-by-revision";
 /// Key of the settings.
 pub(crate) const SETTINGS_KEY: &[u8] = b"\x00settings";
 /// Key of the switch of access control.
@@ -193,6 +196,11 @@ pub(crate) fn user_key(store_key: &Bytes) -> Bytes {
 /// Whether a key of the store is a user's: the prefix and at least one byte.
 pub(crate) fn is_user_key(store_key: &[u8]) -> bool {
     store_key.len() > 1 && store_key[0] == USER_PREFIX
+}
+
+/// Whether an [internal](StoreRange::internal) key belongs to the tables, which snapshots and digests contain.
+pub(crate) fn is_table_key(store_key: &[u8]) -> bool {
+    store_key != BOOKKEEPING_KEY && store_key != BY_REVISION_KEY
 }
 
 /// What a key of the store, except the bookkeeping record's, stands for.

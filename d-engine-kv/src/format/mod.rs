@@ -6,4 +6,5 @@ pub(crate) mod installed;
 pub(crate) mod layout;
 pub(crate) mod record;
 pub(crate) mod record_buffer;
+pub(crate) mod revision_list;
 pub(crate) mod stub;

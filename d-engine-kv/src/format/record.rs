@@ -101,6 +101,11 @@ impl Record {
         Self::decode_header(bytes).map(|([.., lease], _)| lease)
     }
 
+    /// Returns the mod revision of a stored record.
+    pub(crate) fn mod_revision_of(bytes: &[u8]) -> Result<u64> {
+        Self::decode_header(bytes).map(|([_, mod_revision, ..], _)| mod_revision)
+    }
+
     /// Returns the four numbers, and the offset of the value.
     fn decode_header(bytes: &[u8]) -> Result<([u64; 4], usize)> {
         match bytes.first() {

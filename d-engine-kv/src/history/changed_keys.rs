@@ -10,7 +10,8 @@ use d_engine_core::sync::lock;
 use d_engine_core::{Direction, KvView, Result};
 
 use crate::format::layout::{StoreRange, store_key, user_key, with_store_key};
-use crate::history::past::{KeysOf, revision_of};
+use crate::format::revision_list::RevisionList;
+use crate::history::past::revision_of;
 use crate::store::scan::Scan;
 
 /// The number of collections that wait for another page, and the maximum size of each.
@@ -41,10 +42,12 @@ impl ChangedKeys {
         let range = self.range.behind(None, Direction::Forward);
         let mut scan =
             Scan::new(view, StoreRange::revisions(self.through + 1, u64::MAX), Direction::Forward, usize::MAX);
-        while let Some((stored, keys)) = scan.next_pair()? {
+        while let Some((stored, list)) = scan.next_pair()? {
             self.through = revision_of(&stored)?;
-            for key in KeysOf::new(&keys) {
-                let (key, Some(left)) = (key?, budget.checked_sub(1)) else { return Ok(None) };
+            let list = RevisionList::decode(list)?;
+            let mut changes = list.changes();
+            while let Some((key, _)) = changes.next()? {
+                let Some(left) = budget.checked_sub(1) else { return Ok(None) };
                 budget = left;
                 if with_store_key(key, |key| range.contains(key) && !self.first_changes.contains_key(key)) {
                     self.first_changes.insert(store_key(key), self.through);

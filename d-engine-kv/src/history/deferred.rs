@@ -4,9 +4,9 @@
 use bytes::Bytes;
 use d_engine_core::WriteBatch;
 
-use crate::format::history_ops::list_key;
 use crate::format::layout::{StoreKeys, revision_key, version_key, version_stem};
 use crate::format::record::Record;
+use crate::format::revision_list::list_key;
 use crate::history::change::{Change, Omission, Room};
 use crate::history::size;
 use crate::store::long_records::LongRecords;

@@ -8,5 +8,7 @@ pub(crate) mod holds;
 pub(crate) mod in_place;
 pub(crate) mod past;
 pub(crate) mod past_range;
+pub(crate) mod recording;
+pub(crate) mod replicated;
 pub(crate) mod retention;
 pub(crate) mod size;

@@ -1,32 +1,20 @@
 //! Reads of past revisions within the retained history: earlier values, and what changed.
 //!
-//! Each change stores the previous record under its key and revision, and lists its key under the revision. A key's
-//! record at revision R is therefore the previous record of its first change after R, or the current record if there is
-//! no such change. Reads of the current revision never use this data.
+//! Each change stores the record that it replaces, and lists its key under the revision. A key's record at revision R is therefore
+//! the one that its first change after R replaced, or the current record if there is no such change. Reads of the current revision
+//! never use this data.
+//!
+//! A replaced record is stored by key, or inline in the list of the revision. Inline records need no index, because a record's mod
+//! revision names the list that holds its predecessor. Each such chain starts at the current record or at one that is stored by key.
+//! This relies on a revision changing a key only once.
 
 use bytes::Bytes;
-use d_engine_core::{Direction, Error, KvReject, KvStore, KvView, Reader, Result, WriteBatch};
+use d_engine_core::{Direction, Error, KvReject, KvView, Result};
 
-use crate::format::history_ops::HistoryOps;
-use crate::format::layout::{Bookkeeping, Place, StoreRange, VersionKey, version_stem, with_store_key};
+use crate::format::layout::{Bookkeeping, Place, StoreRange, revision_key, version_key, version_stem, with_store_key};
 use crate::format::record::Record;
-use crate::history::change::Change;
-use crate::store::scan::Scan;
+use crate::format::revision_list::RevisionList;
 use crate::tables::Settings;
-
-const SUBJECT: &str = "key-value history";
-
-/// Adds the history of a chunk's changes to its batch. That includes changes that the same chunk compacts, because a paginated read
-/// may hold an earlier revision.
-pub(crate) fn keep(changes: &[Change], store: &dyn KvStore, batch: &mut WriteBatch) {
-    let mut ops = HistoryOps::for_changes(changes.len());
-    for group in changes.chunk_by(|left, right| left.revision == right.revision) {
-        let revision = group[0].revision;
-        group.iter().for_each(|change| ops.put_version(&change.key[1..], revision, change.prev.as_ref()));
-        ops.put_list(revision, group.iter().map(|change| &change.key[1..]));
-    }
-    ops.add_to(batch, store.copies_short_values());
-}
 
 /// Checks that a revision other than the current one can be read.
 pub(crate) fn check(revision: u64, book: &Bookkeeping, settings: &Settings) -> Result<(), KvReject> {
@@ -39,44 +27,78 @@ pub(crate) fn check(revision: u64, book: &Bookkeeping, settings: &Settings) -> R
 
 /// Returns the record that a user's key had at `revision`.
 pub(crate) fn record_at(view: &dyn KvView, key: &[u8], revision: u64) -> Result<Option<Record>> {
-    match replaced_after(view, &version_stem(key), revision)? {
-        Some(replaced) => decode(replaced),
-        None => with_store_key(key, |key| view.get(key))?.map(Record::decode).transpose(),
+    // The order matters if the store is written meanwhile: the history of a record is complete once the record is visible.
+    let current = with_store_key(key, |key| view.get(key))?.map(Record::decode).transpose()?;
+    if current.as_ref().is_some_and(|record| record.mod_revision <= revision) {
+        return Ok(current);
     }
+    let later = replaced_after(view, &version_stem(key), revision)?.map_or(Ok(current), decode)?;
+    rewind(view, key, later, revision)
 }
 
-/// The stored record that the first change of a key after `revision` has replaced; `None`: there was no such change.
+/// Follows the chain from a record of `key` back to the one at `revision`.
+pub(crate) fn rewind(
+    view: &dyn KvView,
+    key: &[u8],
+    mut record: Option<Record>,
+    revision: u64,
+) -> Result<Option<Record>> {
+    while let Some(later) = record.take_if(|record| record.mod_revision > revision) {
+        record = decode(predecessor(view, key, later.mod_revision)?)?;
+    }
+    Ok(record)
+}
+
+/// Like [`replaced_at`] for the next record of a chain, which is expected to be inline.
+pub(crate) fn predecessor(view: &dyn KvView, key: &[u8], revision: u64) -> Result<Bytes> {
+    let record = match inline(view, key, revision)? {
+        Some(record) => record,
+        // Installing a snapshot stores all records by key, and a watch reads without a view.
+        None => by_key(view, key, revision)?.ok_or_else(missing)?,
+    };
+    // A damaged record must not make the chain endless.
+    if written_at(&record)? < revision { Ok(record) } else { Err(missing()) }
+}
+
+/// The stored record that the change of `key` at `revision` replaced.
+pub(crate) fn replaced_at(view: &dyn KvView, key: &[u8], revision: u64) -> Result<Bytes> {
+    by_key(view, key, revision)?.map_or_else(|| predecessor(view, key, revision), Ok)
+}
+
+fn by_key(view: &dyn KvView, key: &[u8], revision: u64) -> Result<Option<Bytes>> {
+    view.get(&version_key(version_stem(key), revision))
+}
+
+fn inline(view: &dyn KvView, key: &[u8], revision: u64) -> Result<Option<Bytes>> {
+    view.get(&revision_key(revision))?.map_or(Ok(None), |list| RevisionList::decode(list)?.inline_record(key))
+}
+
+/// The first record of a key that was replaced after `revision` and is stored by key.
 pub(crate) fn replaced_after(view: &dyn KvView, stem: &[u8], revision: u64) -> Result<Option<Bytes>> {
     let range = StoreRange::versions_from(stem, revision.saturating_add(1));
     let found = view.scan(range.behind(None, Direction::Forward), 1, Direction::Forward)?;
     Ok(found.into_iter().next().map(|(_, replaced)| replaced))
 }
 
-/// A record that history holds; nothing stands for a key that did not exist.
+/// Decodes a replaced record, which is empty if the key did not exist.
 pub(crate) fn decode(replaced: Bytes) -> Result<Option<Record>> {
     if replaced.is_empty() { Ok(None) } else { Record::decode(replaced).map(Some) }
 }
 
-/// Calls `f` with the history that is kept, as it is stored, in the order of the store.
-pub(crate) fn each_kept(view: &dyn KvView, f: &mut dyn FnMut(Bytes, Bytes) -> Result<()>) -> Result<()> {
-    let Some(kept) = Settings::load(view)?.history else { return Ok(()) };
-    for range in [StoreRange::versions(), StoreRange::revisions(kept.compacted.saturating_add(1), u64::MAX)] {
-        let mut scan = Scan::new(view, range, Direction::Forward, usize::MAX);
-        while let Some((key, value)) = scan.next_pair()? {
-            if VersionKey::of(&key).is_none_or(|version| version.revision > kept.compacted) {
-                f(key, value)?;
-            }
-        }
-    }
-    Ok(())
+/// The mod revision of a replaced record, or 0 if the key did not exist.
+pub(crate) fn written_at(replaced: &[u8]) -> Result<u64> {
+    if replaced.is_empty() { Ok(0) } else { Record::mod_revision_of(replaced) }
 }
 
-/// That history in a snapshot is what it should be.
+/// Checks the encoding of a pair of the history in a snapshot.
 pub(crate) fn verify(place: Place<'_>, value: Bytes) -> Result<()> {
-    match place {
-        Place::Version => decode(value).map(drop),
-        _ => KeysOf::new(&value).try_for_each(|key| key.map(drop)),
+    if place == Place::Version {
+        return decode(value).map(drop);
     }
+    let list = RevisionList::plain(value);
+    let mut changes = list.changes();
+    while changes.next()?.is_some() {}
+    Ok(())
 }
 
 pub(crate) fn revision_of(stored: &[u8]) -> Result<u64> {
@@ -87,35 +109,5 @@ pub(crate) fn revision_of(stored: &[u8]) -> Result<u64> {
 }
 
 pub(crate) fn missing() -> Error {
-    Error::corrupt(format!("{SUBJECT}: a history key is malformed or missing"))
-}
-
-/// The keys that a revision has changed.
-pub(crate) struct KeysOf<'a>(Reader<'a>);
-
-impl<'a> KeysOf<'a> {
-    pub(crate) fn new(stored: &'a [u8]) -> Self {
-        Self(Reader::new(stored, SUBJECT))
-    }
-
-    /// The stored form of the remaining keys.
-    pub(crate) fn unread(&self) -> &[u8] {
-        self.0.rest()
-    }
-}
-
-impl<'a> Iterator for KeysOf<'a> {
-    type Item = Result<&'a [u8]>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.0.rest().is_empty() {
-            return None;
-        }
-        let key = self.0.bytes();
-        if key.is_err() {
-            // Nothing behind it can be read.
-            self.0 = Reader::new(&[], SUBJECT);
-        }
-        Some(key)
-    }
+    Error::corrupt("key-value history: a history key is malformed or missing")
 }

@@ -11,10 +11,10 @@ use bytes::Bytes;
 use d_engine_core::sync::lock;
 use d_engine_core::{Direction, KvView, Result, SHORT_VALUE_MAX};
 
-use crate::format::layout::{StoreRange, VersionKey, version_key, version_stem, with_store_key};
+use crate::format::layout::{StoreRange, VersionKey, version_stem, with_store_key};
 use crate::format::record::Record;
 use crate::history::changed_keys::{ChangedKeys, Waiting};
-use crate::history::past::{decode, missing, replaced_after};
+use crate::history::past::{decode, missing, replaced_after, replaced_at, rewind};
 use crate::store::merge::{Merged, directed, merge, until_none};
 use crate::store::scan::Scan;
 
@@ -36,7 +36,7 @@ pub(crate) struct Past<'a> {
     pub(crate) waiting: &'a Waiting,
 }
 
-/// What the history says about a key's first change after the revision.
+/// A key's first change after the revision. A scan of the versions finds only the changes whose records are stored by key.
 enum FirstChange {
     None,
     /// It replaced this stored record.
@@ -86,6 +86,7 @@ impl Past<'_> {
                 Merged::Changed { key, change, stored } => self.undo(&key, change, stored)?,
             };
             if let Some((key, record)) = pair
+                && let Some(record) = rewind(self.view, &key, Some(record), self.revision)?
                 && !f(key, record)
             {
                 break;
@@ -94,7 +95,7 @@ impl Past<'_> {
         Ok(())
     }
 
-    /// Returns the key and its record at the revision, given what it has now.
+    /// Returns the key with its record at the revision, or with a later record whose chain leads there.
     fn undo(self, key: &[u8], change: FirstChange, now: Option<(Bytes, Record)>) -> Result<Option<(Bytes, Record)>> {
         let replaced = match change {
             _ if now.as_ref().is_some_and(|(_, record)| record.mod_revision <= self.revision) => None,
@@ -102,15 +103,11 @@ impl Past<'_> {
             // A short record from a scan may share its memory with many versions that are not returned.
             FirstChange::Replaced(record) if record.len() <= SHORT_VALUE_MAX => Some(Bytes::copy_from_slice(&record)),
             FirstChange::Replaced(record) => Some(record),
-            FirstChange::At(revision) => Some(self.replaced_at(key, revision)?),
+            FirstChange::At(revision) => Some(replaced_at(self.view, key, revision)?),
             FirstChange::Unknown => replaced_after(self.view, &version_stem(key), self.revision)?,
         };
         let Some(replaced) = replaced else { return Ok(now) };
         Ok(decode(replaced)?.map(|record| (now.map_or_else(|| Bytes::copy_from_slice(key), |(key, _)| key), record)))
-    }
-
-    fn replaced_at(self, key: &[u8], revision: u64) -> Result<Bytes> {
-        self.view.get(&version_key(version_stem(key), revision))?.ok_or_else(missing)
     }
 
     /// The number of keys in the range. The cost follows the changes since the revision or the size of the range, whichever is less.
@@ -136,7 +133,7 @@ impl Past<'_> {
         let mut growth = 0;
         for (key, revision) in changed.iter(range, self.current) {
             growth += i64::from(with_store_key(&key, |key| self.view.get(key))?.is_some());
-            growth -= i64::from(!self.replaced_at(&key, revision)?.is_empty());
+            growth -= i64::from(!replaced_at(self.view, &key, revision)?.is_empty());
         }
         Ok(Some(growth))
     }

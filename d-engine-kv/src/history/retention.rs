@@ -4,16 +4,16 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
 use d_engine_core::{Direction, KvStore, Result, WriteBatch};
 
 use crate::format::history_ops::HistoryOps;
 use crate::format::layout::StoreRange;
+use crate::format::revision_list::RevisionList;
 use crate::format::stub::record_len;
 use crate::history::change::Change;
 use crate::history::deferred::Deferred;
 use crate::history::holds::Holds;
-use crate::history::past::{KeysOf, revision_of};
+use crate::history::past::revision_of;
 use crate::history::size::{self, HistorySize};
 use crate::store::deferred_delete::SweptStore;
 use crate::store::scan::{Present, Scan};
@@ -55,8 +55,8 @@ pub(crate) struct Retention {
 pub(crate) struct Removal {
     /// The store has no history of this revision or earlier ones.
     through: u64,
-    /// A revision that is partly removed, and its remaining keys.
-    partial: Option<(u64, Bytes)>,
+    /// A revision that is partly removed, and its remaining changes.
+    partial: Option<(u64, RevisionList)>,
     /// History is off, and none is left.
     is_complete: bool,
 }
@@ -192,27 +192,32 @@ impl Retention {
         let mut scan = Scan::new(&view, StoreRange::revisions(first, last + 1), Direction::Forward, left);
         let (mut ops, mut is_complete) = (HistoryOps::for_changes(left), false);
         while left > 0 {
-            let (revision, keys) = match partial.take() {
+            let (revision, list) = match partial.take() {
                 Some(partial) => partial,
                 None => match scan.next_pair()? {
-                    Some((stored, keys)) => (revision_of(&stored)?, keys),
+                    Some((stored, list)) => (revision_of(&stored)?, RevisionList::decode(list)?),
                     None => {
                         (through, is_complete) = (last, self.kept.is_none());
                         break;
                     }
                 },
             };
-            let (mut rest, before) = (KeysOf::new(&keys), left);
-            for key in rest.by_ref().take(before) {
-                ops.delete_version(key?, revision);
+            let before = left;
+            let mut changes = list.changes();
+            while left > 0
+                && let Some((key, inline)) = changes.next()?
+            {
+                if inline.is_none() {
+                    ops.delete_version(key, revision);
+                }
                 left -= 1;
             }
-            if rest.unread().is_empty() {
+            if changes.unread_key_bytes() == 0 {
                 // Deleted last, because it is the only way to find the versions after a restart.
                 ops.delete_list(revision);
                 (through, left) = (revision, left.min(before - 1));
             } else {
-                partial = Some((revision, keys.slice_ref(rest.unread())));
+                partial = Some((revision, list.rest(&changes)));
             }
         }
         ops.add_to(batch, store.copies_short_values());

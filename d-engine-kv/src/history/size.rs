@@ -2,10 +2,12 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use d_engine_core::compat::PopWhen as _;
 use d_engine_core::{Direction, KvView, Result};
 
 use crate::format::layout::{StoreRange, VersionKey};
+use crate::format::revision_list::RevisionList;
 use crate::history::past::revision_of;
 use crate::store::scan::Scan;
 
@@ -20,6 +22,19 @@ pub(crate) const SURVEY_STEP_BYTES: u64 = 1 << 20;
 pub(crate) fn of_revision(keys: u64, key_bytes: u64, record_bytes: u64) -> u64 {
     // Prefixes, terminators, revision numbers and lengths, as described in `layout`.
     PAIR_OVERHEAD + 9 + keys * (PAIR_OVERHEAD + 15) + 2 * key_bytes + record_bytes
+}
+
+/// The size of a stored list. Its inline records count as if they were stored by key, so that all replicas report the same size.
+fn of_list(stored: Bytes) -> Result<u64> {
+    let list = RevisionList::decode(stored)?;
+    let mut bytes = list.keys.len() as u64;
+    let mut changes = list.changes();
+    while !list.records.is_empty()
+        && let Some((key, inline)) = changes.next()?
+    {
+        bytes += inline.map_or(0, |record| PAIR_OVERHEAD + 11 + (key.len() + record.len()) as u64);
+    }
+    Ok(bytes)
 }
 
 /// The sizes of consecutive runs of revisions.
@@ -129,8 +144,11 @@ impl Survey {
                 range.start_at(key);
                 return Ok(());
             }
-            let revision = VersionKey::of(&key).map_or_else(|| revision_of(&key), |version| Ok(version.revision))?;
-            let bytes = PAIR_OVERHEAD + (key.len() + value.len()) as u64;
+            let (revision, value_bytes) = match VersionKey::of(&key) {
+                Some(version) => (version.revision, value.len() as u64),
+                None => (revision_of(&key)?, of_list(value)?),
+            };
+            let bytes = PAIR_OVERHEAD + key.len() as u64 + value_bytes;
             read += bytes;
             if revision <= self.last_revision {
                 self.buckets[revision.saturating_sub(self.compacted).div_ceil(self.width) as usize] += bytes;

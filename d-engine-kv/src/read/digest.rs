@@ -17,10 +17,9 @@ use bytes::Bytes;
 use d_engine_core::{DigestView, Direction, Error, KeyRange, KvStore, KvView, Result, StateDigest};
 use sha2::{Digest as _, Sha256};
 
-use crate::format::layout::{BOOKKEEPING_KEY, Bookkeeping, Place, StoreRange};
-use crate::history::past;
+use crate::format::layout::{Bookkeeping, Place};
+use crate::history::replicated;
 use crate::sessions;
-use crate::store::scan::Scan;
 
 const SCHEME: u32 = 1;
 /// What reading a record costs besides its bytes. Without it, a rate limit in bytes would let small records occupy a whole CPU.
@@ -90,28 +89,21 @@ fn hash(view: &dyn KvView, pace: &mut dyn FnMut(usize) -> Result<()>) -> Result<
     add(&book.revision.to_le_bytes(), &book.keys.to_le_bytes());
     // Results with a record of their own, which precede the sessions. Whether a result has one depends on its length.
     let mut results = BTreeSet::new();
-    for range in [StoreRange::internal(), StoreRange::users()] {
-        let mut scan = Scan::new(view, range, Direction::Forward, usize::MAX);
-        while let Some((key, value)) = scan.next_pair()? {
-            match Place::of(&key) {
-                Some(Place::Result { session, sequence }) => _ = results.insert((session, sequence)),
-                Some(Place::Session(id)) => {
-                    let apart = results.range((id, 0)..=(id, u64::MAX)).map(|(_, sequence)| *sequence);
-                    add(&key, &sessions::without_results(&value, apart)?);
-                }
-                _ if key == BOOKKEEPING_KEY => {}
-                _ => add(&key, &value),
+    replicated::each_pair(view, &mut |key, value| {
+        match Place::of(&key) {
+            Some(Place::Result { session, sequence }) => _ = results.insert((session, sequence)),
+            Some(Place::Session(id)) => {
+                let apart = results.range((id, 0)..=(id, u64::MAX)).map(|(_, sequence)| *sequence);
+                add(&key, &sessions::without_results(&value, apart)?);
             }
+            _ => add(&key, &value),
         }
-    }
-    past::each_kept(view, &mut |key, value| {
-        add(&key, &value);
         Ok(())
     })?;
     Ok(StateDigest { scheme: SCHEME, sha256: sha256.finalize().into() })
 }
 
-/// Reports the cost of every scan, including those of records that are skipped.
+/// Reports the cost of every scan, including those of records that are skipped, and of every lookup in the history.
 struct PacedView<'a> {
     view: &'a dyn KvView,
     pace: RefCell<&'a mut dyn FnMut(usize) -> Result<()>>,
@@ -119,7 +111,11 @@ struct PacedView<'a> {
 
 impl KvView for PacedView<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.view.get(key)
+        let value = self.view.get(key)?;
+        if matches!(Place::of(key), Some(Place::Revision(_))) {
+            (self.pace.borrow_mut())(RECORD_COST_BYTES + value.as_ref().map_or(0, Bytes::len))?;
+        }
+        Ok(value)
     }
 
     fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {

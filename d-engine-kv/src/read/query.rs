@@ -8,12 +8,13 @@ use d_engine_core::command::{KeySpan, KvLease, KvOpResult, KvRange};
 use d_engine_core::{Direction, Error, KvAnswer, KvQuery, KvRecord, KvReject, KvView, Result, SHORT_VALUE_MAX};
 use sha2::{Digest, Sha256};
 
-use crate::format::layout::{ACCESS_KEY, BOOKKEEPING_KEY, Bookkeeping, Place, StoreRange, advertised_key, lease_key};
+use crate::format::layout::{ACCESS_KEY, Bookkeeping, Place, StoreRange, advertised_key, is_table_key, lease_key};
 use crate::format::record::Record;
 use crate::history::changed_keys::Waiting;
 use crate::history::holds::Holds;
 use crate::history::past;
 use crate::history::past_range::{Counts, Past};
+use crate::history::replicated::KeptHistory;
 use crate::leases::table::Lease;
 use crate::store::scan::Scan;
 use crate::tables::{Settings, Tables};
@@ -307,9 +308,11 @@ fn digest(view: &dyn KvView, book: &Bookkeeping) -> Result<[u8; 32]> {
     hash.update(book.revision.to_le_bytes());
     hash.update(book.keys.to_le_bytes());
     let mut found = 0;
+    let mut history = KeptHistory::of(view)?;
     let mut scan = Scan::new(view, StoreRange::users(), Direction::Forward, usize::MAX);
     while let Some((key, record)) = scan.next()? {
         found += 1;
+        history.note(&key, record.bytes())?;
         hash.update((key.len() as u64).to_le_bytes());
         hash.update(&key);
         hash.update((record.value().len() as u64).to_le_bytes());
@@ -327,11 +330,11 @@ fn digest(view: &dyn KvView, book: &Bookkeeping) -> Result<[u8; 32]> {
     };
     let mut scan = Scan::new(view, StoreRange::internal(), Direction::Forward, usize::MAX);
     while let Some((key, value)) = scan.next_pair()? {
-        if key != BOOKKEEPING_KEY {
+        if is_table_key(&key) {
             add(&key, &value);
         }
     }
-    past::each_kept(view, &mut |key, value| {
+    history.each(&mut |key, value| {
         add(&key, &value);
         Ok(())
     })?;

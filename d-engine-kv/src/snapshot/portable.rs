@@ -19,18 +19,17 @@ use d_engine_core::snapshot::{
     ChecksumWriter, SnapshotCompression, SnapshotHeader, SnapshotReader, SnapshotWriter, Steady,
 };
 use d_engine_core::{
-    Direction, Error, KvStore, KvView, LogId, Result, SnapshotChecksum, SnapshotMetadata, SnapshotView, compact_pair,
+    Error, KvStore, KvView, LogId, Result, SnapshotChecksum, SnapshotMetadata, SnapshotView, compact_pair,
 };
 use sha2::{Digest, Sha256};
 
 use crate::access::Access;
 use crate::format::cluster_label;
-use crate::format::layout::{BOOKKEEPING_KEY, Bookkeeping, Place, StoreRange, is_user_key};
+use crate::format::layout::{BOOKKEEPING_KEY, Bookkeeping, Place, is_user_key};
 use crate::format::record::Record;
-use crate::history::past;
+use crate::history::{past, replicated};
 use crate::snapshot::search::count_user_keys;
 use crate::snapshot::sparing::Sparing;
-use crate::store::scan::Scan;
 use crate::tables::Tables;
 use crate::watch::{History, snapshot_history};
 
@@ -58,16 +57,10 @@ pub(crate) fn write(
     let output = ChecksumWriter::new(BufWriter::new(Steady::new(Sparing::new(file))));
     let mut writer = SnapshotWriter::new(output, header)?.with_compression(compression);
     let mut keys = 0;
-    for range in [StoreRange::internal(), StoreRange::users()] {
-        let mut scan = Scan::new(view, range, Direction::Forward, usize::MAX);
-        while let Some((key, value)) = scan.next_pair()? {
-            if key != BOOKKEEPING_KEY {
-                keys += u64::from(is_user_key(&key));
-                writer.push(&key, &value)?;
-            }
-        }
-    }
-    past::each_kept(view, &mut |key, value| writer.push(&key, &value))?;
+    replicated::each_pair(view, &mut |key, value| {
+        keys += u64::from(is_user_key(&key));
+        writer.push(&key, &value)
+    })?;
     let (output, _) = writer.finish()?;
     book.expect_keys(keys)?;
     let (output, checksum) = output.finish();

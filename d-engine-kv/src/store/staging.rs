@@ -10,8 +10,8 @@
 use bytes::Bytes;
 use d_engine_core::{Direction, Error, KeyRange, KvStore, KvView, Reader, Result, WriteBatch, WriteOp};
 
-use crate::format::history_ops::list_key;
 use crate::format::layout::{VersionKey, is_user_key, store_key};
+use crate::format::revision_list::list_key;
 use crate::format::stub::{Stub, ValueRef};
 use crate::store::page::{Page, PageBudget, range_after};
 use crate::store::scan::Present;

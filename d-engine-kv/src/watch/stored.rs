@@ -4,12 +4,14 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use d_engine_core::command::KeySpan;
-use d_engine_core::{Direction, KvStore, KvView, Reader, Result};
+use d_engine_core::{Direction, KvStore, KvView, Result};
 
 use crate::format::layout::{StoreRange, store_key, version_key, version_stem};
+use crate::format::record::Record;
+use crate::format::revision_list::RevisionList;
 use crate::history::change::Change;
 use crate::history::holds::Holds;
-use crate::history::past::{replaced_after, revision_of};
+use crate::history::past::{record_at, replaced_at, revision_of};
 use crate::store::scan::{Present, Scan};
 use crate::tables::Settings;
 
@@ -39,22 +41,16 @@ pub(super) fn read(
 ) -> Result<Option<Vec<Page>>> {
     let (view, from) = (Present(store), *revisions.start());
     let mut reading = Reading { view: &view, span, keys_left: limit, bytes: 0 };
-    let mut pages = Vec::new();
-    if let Some(rest) = rest {
-        holds.renew(from - 1, None, None);
-        pages.push(reading.page(from, rest)?);
-    } else {
-        let range = StoreRange::revisions(from, revisions.end().saturating_add(1));
-        let mut scan = Scan::new(&view, range, Direction::Forward, usize::MAX);
-        while !reading.is_full()
-            && let Some((stored, keys)) = scan.next_pair()?
-        {
-            pages.push(reading.page(revision_of(&stored)?, keys)?);
+    let pages = match rest {
+        Some(rest) => {
+            holds.renew(from - 1, None, None);
+            reading.page(from, RevisionList::plain(rest)).map(|page| vec![page])
         }
-    }
-    // Checked last, because a compaction may have removed a part of the changes while they were read.
+        None => reading.pages(revisions),
+    };
+    // Checked last, and before any error, because a compaction may have removed a part of the changes while they were read.
     let kept = Settings::load(&view)?.history;
-    Ok(kept.is_some_and(|kept| kept.compacted < from || holds.is_held(from - 1)).then_some(pages))
+    kept.is_some_and(|kept| kept.compacted < from || holds.is_held(from - 1)).then_some(pages).transpose()
 }
 
 struct Reading<'a> {
@@ -69,43 +65,56 @@ impl Reading<'_> {
         self.keys_left == 0 || self.bytes >= BYTES_AT_ONCE
     }
 
-    fn page(&mut self, revision: u64, keys: Bytes) -> Result<Page> {
-        let (mut changes, mut next) = (Vec::new(), None);
-        let mut reader = Reader::new(&keys, "key-value history");
-        if let Some(key) = self.span.single_key()
-            && keys.len() > BYTES_AT_ONCE / 16
+    fn pages(&mut self, revisions: RangeInclusive<u64>) -> Result<Vec<Page>> {
+        let range = StoreRange::revisions(*revisions.start(), revisions.end().saturating_add(1));
+        let mut scan = Scan::new(self.view, range, Direction::Forward, usize::MAX);
+        let mut pages = Vec::new();
+        while !self.is_full()
+            && let Some((stored, list)) = scan.next_pair()?
         {
-            // A look-up is cheaper than searching a long list.
-            if self.view.get(&version_key(version_stem(key), revision))?.is_some() {
-                changes.push((0, self.change(key, revision)?));
+            pages.push(self.page(revision_of(&stored)?, RevisionList::decode(list)?)?);
+        }
+        Ok(pages)
+    }
+
+    fn page(&mut self, revision: u64, list: RevisionList) -> Result<Page> {
+        let mut page = Page { revision, keys: list.keys.clone(), changes: Vec::new(), next: None };
+        if let Some(key) = self.span.single_key()
+            && list.keys.len() > BYTES_AT_ONCE / 16
+        {
+            // A lookup is cheaper than searching a long list, which never has inline records.
+            if let Some(prev) = self.view.get(&version_key(version_stem(key), revision))? {
+                page.changes.push((0, self.change(key, revision, prev)?));
             }
             self.keys_left = 0;
-            return Ok(Page { revision, keys, changes, next });
+            return Ok(page);
         }
-        while !reader.rest().is_empty() {
-            let (offset, key) = ((keys.len() - reader.rest().len()) as u64, reader.bytes()?);
+        let mut listed = list.changes();
+        while let offset = (list.keys.len() - listed.unread_key_bytes()) as u64
+            && let Some((key, inline)) = listed.next()?
+        {
             if self.span.contains(key) {
-                if self.is_full() && !changes.is_empty() {
-                    next = Some(offset);
+                if self.is_full() && !page.changes.is_empty() {
+                    page.next = Some(offset);
                     break;
                 }
-                changes.push((offset, self.change(key, revision)?));
+                let prev = match inline {
+                    Some(record) => Bytes::copy_from_slice(record),
+                    None => replaced_at(self.view, key, revision)?,
+                };
+                page.changes.push((offset, self.change(key, revision, prev)?));
             }
             self.keys_left = self.keys_left.saturating_sub(1);
         }
-        Ok(Page { revision, keys, changes, next })
+        // The page's keys share their allocation with the inline records.
+        self.bytes += list.records.len();
+        Ok(page)
     }
 
-    fn change(&mut self, key: &[u8], revision: u64) -> Result<Change> {
-        let (stored, stem) = (store_key(key), version_stem(key));
-        let prev = self.view.get(&version_key(stem.clone(), revision))?.filter(|prev| !prev.is_empty());
-        // The order matters: if the key changes in between, the second read finds its previous record.
-        let present = self.view.get(&stored)?;
-        let record = match replaced_after(self.view, &stem, revision)? {
-            Some(replaced) => Some(replaced).filter(|replaced| !replaced.is_empty()),
-            None => present,
-        };
+    fn change(&mut self, key: &[u8], revision: u64, prev: Bytes) -> Result<Change> {
+        let prev = Some(prev).filter(|prev| !prev.is_empty());
+        let record = record_at(self.view, key, revision)?.map(Record::into_bytes);
         self.bytes += [&record, &prev].into_iter().flatten().map(Bytes::len).sum::<usize>();
-        Ok(Change { revision, key: stored, record, prev })
+        Ok(Change { revision, key: store_key(key), record, prev })
     }
 }

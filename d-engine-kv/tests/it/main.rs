@@ -7,6 +7,7 @@ mod app;
 mod commands;
 mod digest;
 mod history;
+mod history_layouts;
 mod jump;
 mod large_deletions;
 mod leases;

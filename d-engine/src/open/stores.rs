@@ -14,6 +14,7 @@ use crate::config::Engine;
 use crate::damage::unless_panic;
 use crate::data_dir::contents::check_unused;
 use crate::data_dir::engine_name::{engine_of, label, label_of, name_of, unknown_engine};
+use crate::data_dir::history_layout;
 use crate::data_dir::identity_file::Expected;
 use crate::data_dir::machine_name;
 use crate::data_dir::renewed::open_or_rebuild;
@@ -202,6 +203,7 @@ impl Parts {
         let mut config = config.clone();
         config.fit_to_memory(memory);
         let (dir, options) = (&config.node.data_dir, config.storage.backend_options());
+        let is_new = history_layout::is_new(dir);
         if backend.name == Engine::File.name() {
             // The layout identifies this backend too, so a full disk need not prevent a start. The label would misdescribe the
             // caller's own log.
@@ -248,8 +250,12 @@ impl Parts {
                 open_or_rebuild(&config, open)?
             };
             self.store_dirs.extend(is_built_in.then_some(held));
+            let is_on_disk = !backend.is_volatile && data.memory_bytes().is_none();
             let machine = unless_panic(&kv, || KvStateMachine::from_arc(data));
             let machine = machine.map_err(StartupStep::OpeningMachine.failed())?;
+            self.check_dir()?;
+            let is_by_revision = is_on_disk && history_layout::select_by_revision(dir, is_new);
+            let machine = if is_by_revision { machine.with_history_by_revision() } else { machine };
             let machine = machine.with_snapshot_compression(config.snapshot.compression.into());
             let machine = machine.with_value_len_max(config.limits.max_value_bytes);
             let machine = if backend.is_volatile { machine } else { machine.with_scratch_directory(dir) };

@@ -77,6 +77,10 @@ impl Upgrade {
             let replica = others.last().or(leaders.last()).unwrap_or(leader);
             cluster.lead(*leader).await?;
             for (kind, node) in [(Kind::Replace, replica), (Kind::Kill, leader)] {
+                // The first node is downgraded later, which requires a directory that the released version has created.
+                if kind == Kind::Replace && upgraded.contains(node) && cluster.nodes.ids().first() == Some(node) {
+                    continue;
+                }
                 let fault = Fault { kind, target: Target::Node(*node), lasts_ms: PAUSE_MS, rest_ms: PAUSE_MS };
                 let done = cluster.inject(&fault).await.map_err(|why| format!("{fault}: {why}"))?;
                 report.count_fault(kind.name(), done);
