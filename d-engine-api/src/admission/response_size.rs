@@ -9,7 +9,7 @@ use bytes::Bytes;
 use d_engine_core::command::{KeySpan, KvCompare, KvOp, KvRange, KvTest, KvTxn, MAX_KEY_LEN, MAX_PREV_BYTES};
 use d_engine_core::{KvAnswer, KvCommand, KvQuery, KvRecord};
 
-use crate::{NodeService, ReadMode, Reason, Result};
+use crate::{ClientError, NodeService, ReadMode, Reason, Result};
 
 /// Bytes of records after which a page of a range ends.
 const PAGE_LEN: usize = 1 << 20;
@@ -165,8 +165,11 @@ impl<'a> Estimate<'a> {
             }
             KvOp::Range(range) if !range.count_only => {
                 // A whole range may exceed memory, and the state machine returns no more than this of it.
-                if check_range_len(self.service, range, MAX_PREV_BYTES).await.is_err() {
-                    return Ok(MAX_PREV_BYTES + RECORD_LEN);
+                match check_range_len(self.service, range, MAX_PREV_BYTES).await {
+                    Err(ClientError::Rejected { why: Reason::ResultTooLarge { .. } }) => {
+                        return Ok(MAX_PREV_BYTES + RECORD_LEN);
+                    }
+                    checked => checked?,
                 }
                 let (records, _) = self.page(range).await?;
                 let found = records.iter().map(|record| self.len_after_writes(record)).sum::<usize>();
@@ -222,5 +225,51 @@ fn holds(test: &KvTest, record: Option<&KvRecord>) -> bool {
         }
         KvTest::Exists(exists) => record.is_some() == *exists,
         _ => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use d_engine_core::LogId;
+
+    use super::*;
+    use crate::{NodeStatus, Reply};
+
+    /// Gives the same response to every read.
+    struct Node(Result<Bytes>);
+
+    #[async_trait::async_trait]
+    impl NodeService for Node {
+        async fn propose(&self, _: Bytes, _: bool) -> Result<Reply> {
+            Err(ClientError::Busy)
+        }
+
+        async fn read(&self, _: Bytes, _: ReadMode) -> Result<Reply> {
+            self.0.clone().map(|response| Reply { at: LogId::default(), response })
+        }
+
+        fn check_key_value(&self) -> Result<()> {
+            Ok(())
+        }
+
+        fn status(&self) -> NodeStatus {
+            NodeStatus::default()
+        }
+
+        fn max_value_len(&self) -> usize {
+            1 << 20
+        }
+    }
+
+    #[tokio::test(flavor = "current_thread")]
+    async fn an_endless_range_is_too_large_but_an_unreadable_one_is_not() {
+        let mut range = KvRange::new(KeySpan::ALL);
+        range.whole = true;
+        let command = KvCommand::Txn(KvTxn::new(Vec::new(), vec![KvOp::Range(range)], Vec::new()));
+        let records = vec![KvRecord::new(Bytes::from("k"), Bytes::from(vec![0; 1 << 20]), 1, 1, 1)];
+        let endless = Node(Ok(KvAnswer::Range { records, more: true, revision: 1 }.encode()));
+        let rejected = check_response_len(&endless, &command, 1024).await;
+        assert_eq!(rejected.err(), Some(Reason::ResultTooLarge { limit: 1024 }.into()));
+        check_response_len(&Node(Err(ClientError::Busy)), &command, 1024).await.unwrap();
     }
 }
