@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use d_engine_core::{Result, WriteBatch, WriteOp};
+use d_engine_core::{Result, WriteBatch};
 
-use crate::trees::Trees;
+use crate::trees::{Trees, payload_bytes};
 
 /// Writes wait for a closed copy once they have queued this much for it.
 const QUEUED_BYTES_MAX: usize = 16 << 20;
@@ -29,7 +29,7 @@ impl Mirror {
         match self {
             Self::Open(copy) => copy.write(batch),
             Self::Closed { queued, bytes } => {
-                *bytes += batch.ops.iter().map(memory_bytes).sum::<usize>();
+                *bytes += size_of_val(batch.ops.as_slice()) + payload_bytes(&batch);
                 queued.push(batch);
                 Ok(())
             }
@@ -43,12 +43,4 @@ impl Mirror {
             Self::Closed { queued, .. } => queued.into_iter().try_for_each(|batch| copy.write(batch)),
         }
     }
-}
-
-fn memory_bytes(op: &WriteOp) -> usize {
-    let payload = match op {
-        WriteOp::Put(key, value) => key.len() + value.len(),
-        WriteOp::Delete(key) => key.len(),
-    };
-    size_of::<WriteOp>() + payload
 }

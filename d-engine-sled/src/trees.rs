@@ -136,11 +136,7 @@ impl Trees {
 
     pub(crate) fn write(&self, batch: WriteBatch) -> Result<(), Error> {
         let _writer = self.lock_writer()?;
-        let len = |op: &WriteOp| match op {
-            WriteOp::Put(key, value) => key.len() + value.len(),
-            WriteOp::Delete(key) => key.len(),
-        };
-        self.database.admit(batch.ops.iter().map(len).sum())?;
+        self.database.admit(payload_bytes(&batch))?;
         let mut latest = BTreeMap::new();
         for op in &batch.ops {
             match op {
@@ -170,4 +166,13 @@ impl Trees {
         let current = self.current();
         keys.iter().map(|key| self.read(&current, key)).collect()
     }
+}
+
+/// The total length of the keys and values in a batch.
+pub(crate) fn payload_bytes(batch: &WriteBatch) -> usize {
+    let len = |op: &WriteOp| match op {
+        WriteOp::Put(key, value) => key.len() + value.len(),
+        WriteOp::Delete(key) => key.len(),
+    };
+    batch.ops.iter().map(len).sum()
 }
