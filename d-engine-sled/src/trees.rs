@@ -19,6 +19,8 @@ const GENERATION: &str = "generation";
 /// A write that waits longer for the readers makes the store congested for [`CONGESTED_FOR`].
 const WAIT_MAX: Duration = Duration::from_millis(1);
 const CONGESTED_FOR: Duration = Duration::from_secs(2);
+/// [`Trees::fill`] admits this much at a time, because checking the free space costs a system call.
+const FILL_STEP_BYTES: usize = 32 << 10;
 
 /// The pairs in one database.
 ///
@@ -94,9 +96,15 @@ impl Trees {
     /// Adds pairs to a database that does not count yet, and so needs no journal.
     pub(crate) fn fill(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
         let current = self.current();
+        let mut admitted = 0;
         for pair in sorted {
             let (key, value) = pair?;
-            self.database.admit(key.len() + value.len())?;
+            let len = key.len() + value.len();
+            if len > admitted {
+                admitted = len.max(FILL_STEP_BYTES);
+                self.database.admit(admitted)?;
+            }
+            admitted -= len;
             current.apply(&self.database, &key, Some(&current.encode(&self.database, &value)?))?;
         }
         Ok(())
