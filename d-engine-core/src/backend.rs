@@ -163,6 +163,10 @@ pub struct BackendOptions {
     /// The node will replace the stored data with a snapshot, so the file backend need not load it.
     #[doc(hidden)]
     pub is_data_outdated: bool,
+    /// The node [rebuilds](Backend::REBUILDS_DATA_AFTER_CRASH) this data store after a crash, a panic or a fatal error, so the store
+    /// need not be able to complete an interrupted batch.
+    #[doc(hidden)]
+    pub is_rebuilt_after_crash: bool,
     own: OwnOptions,
 }
 
@@ -224,6 +228,7 @@ impl Default for BackendOptions {
             segment_bytes_max: 64 << 20,
             compresses_log: false,
             is_data_outdated: false,
+            is_rebuilt_after_crash: false,
             own: OwnOptions::default(),
         }
     }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use d_engine_core::{Backend, BackendOptions, Result};
 
+use crate::journal::Recovery;
 use crate::{SledKvStore, SledStorageEngine};
 
 /// The [`Backend`] named `sled`. It stores the data in sled and the log in files. After a crash, the node rebuilds the data.
@@ -23,6 +24,7 @@ impl Backend for Sled {
     }
 
     fn open_data(dir: &Path, options: &BackendOptions) -> Result<SledKvStore> {
-        SledKvStore::open_with_cache(dir, options.cache_bytes)
+        let recovery = if options.is_rebuilt_after_crash { Recovery::Rebuild } else { Recovery::Replay };
+        SledKvStore::open_with_recovery(dir, options.cache_bytes, recovery)
     }
 }

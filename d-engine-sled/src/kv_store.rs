@@ -14,6 +14,7 @@ use d_engine_core::{Direction, KeyRange, KvStore, Result, WriteBatch, WriteOp};
 
 use crate::database::{Content, Database};
 use crate::generation::has_leftovers;
+use crate::journal::Recovery;
 use crate::mirror::Mirror;
 use crate::trees::Trees;
 
@@ -40,6 +41,7 @@ pub struct SledKvStore {
     /// The calls of `replace_all` that wait for `replacing`. They make a copy of the current contents pointless.
     waiting_replacements: AtomicUsize,
     cache_bytes: u64,
+    recovery: Recovery,
 }
 
 impl fmt::Debug for SledKvStore {
@@ -63,8 +65,12 @@ impl SledKvStore {
     /// # Errors
     /// As [`SledKvStore::open`].
     pub fn open_with_cache(dir: impl AsRef<Path>, bytes: u64) -> Result<Self> {
+        Self::open_with_recovery(dir.as_ref(), bytes, Recovery::Replay)
+    }
+
+    pub(crate) fn open_with_recovery(dir: &Path, bytes: u64, recovery: Recovery) -> Result<Self> {
         let cache_bytes = bytes / MEMORY_PER_CACHED_BYTE;
-        let trees = Trees::open(Database::open(dir.as_ref(), Content::Data, cache_bytes)?)?;
+        let trees = Trees::open(Database::open(dir, Content::Data, cache_bytes)?, recovery)?;
         trees.database.remove_others()?;
         Ok(Self {
             current: RwLock::new(Arc::new(trees)),
@@ -72,6 +78,7 @@ impl SledKvStore {
             replacing: Mutex::default(),
             waiting_replacements: AtomicUsize::new(0),
             cache_bytes,
+            recovery,
         })
     }
 
@@ -95,14 +102,14 @@ impl SledKvStore {
         next.flush()?;
         drop(next);
         d_engine_core::release_free_memory();
-        Ok(Arc::new(Trees::open(self.current().database.open_successor(self.cache_bytes)?)?))
+        Ok(Arc::new(Trees::open(self.current().database.open_successor(self.cache_bytes)?, self.recovery)?))
     }
 
     /// Writes the pairs to a new database.
     fn build(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<Arc<Trees>> {
         let old = self.current();
         let cache_bytes = self.initial_cache_bytes(old.database.disk_bytes().unwrap_or(u64::MAX));
-        let next = Arc::new(Trees::open(old.database.successor(cache_bytes)?)?);
+        let next = Arc::new(Trees::open(old.database.successor(cache_bytes)?, self.recovery)?);
         next.fill(sorted)?;
         if cache_bytes < self.cache_bytes { self.reopen(next) } else { Ok(next) }
     }
@@ -111,7 +118,7 @@ impl SledKvStore {
     /// has missed a write.
     fn move_to_copy(&self, live_bytes: u64, is_cancelled: &dyn Fn() -> bool) -> Result<Option<Arc<Trees>>> {
         let cache_bytes = self.initial_cache_bytes(live_bytes);
-        let mut next = Arc::new(Trees::open(self.current().database.successor(cache_bytes)?)?);
+        let mut next = Arc::new(Trees::open(self.current().database.successor(cache_bytes)?, self.recovery)?);
         *lock(&self.copy) = Some(Mirror::Open(Arc::clone(&next)));
         let mut last = Bytes::new();
         loop {

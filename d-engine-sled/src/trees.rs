@@ -11,7 +11,7 @@ use d_engine_core::{Direction, Error, KeyRange, Result, WriteBatch, WriteOp};
 
 use crate::database::Database;
 use crate::generation::{self, Generation};
-use crate::journal::Journal;
+use crate::journal::{Journal, Recovery};
 use crate::scan::Scan;
 
 const META: &str = "meta";
@@ -39,7 +39,7 @@ pub(crate) struct Trees {
 }
 
 impl Trees {
-    pub(crate) fn open(database: Database) -> Result<Self> {
+    pub(crate) fn open(database: Database, recovery: Recovery) -> Result<Self> {
         let meta = database.tree(META)?;
         let number = match meta.get(GENERATION).map_err(|error| database.error("reading the generation", error))? {
             None => 0,
@@ -54,7 +54,8 @@ impl Trees {
             return Err(Error::corrupt(database.place(&format!("the tree {name} is missing"))));
         }
         let current = Generation::open(&database, number)?;
-        let journal = Journal::open(&database, |(key, stored)| current.apply(&database, key, stored.as_ref()))?;
+        let journal =
+            Journal::open(&database, recovery, |(key, stored)| current.apply(&database, key, stored.as_ref()))?;
         Ok(Self {
             current: RwLock::new(current),
             writes: AtomicU64::new(0),

@@ -275,14 +275,16 @@ impl Parts {
         repairs: bool,
     ) -> Result<(Arc<dyn KvStore>, OpenDirectory), Error> {
         crate::data_dir::volume::check_whole(kv)?;
-        let open = || open_and_hold(kv, |kv| (backend.open_data)(kv, options));
+        let open = |options: &BackendOptions| open_and_hold(kv, |kv| (backend.open_data)(kv, options));
         // A log that can lose entries is no more reliable than the data.
         let storage = self.storage.as_ref().filter(|it| backend.rebuilds_data_after_crash && it.survives_power_loss);
-        let Some((storage, dir)) = storage.zip(self.dir.as_ref()) else { return open() };
+        let Some((storage, dir)) = storage.zip(self.dir.as_ref()) else { return open(options) };
         let unsealed = Unsealed::prepare(dir, storage, repairs)?;
         // Verifying a large store leaves time for a mount.
         dir.check()?;
-        let (store, held) = open()?;
+        let mut options = options.clone();
+        options.is_rebuilt_after_crash = true;
+        let (store, held) = open(&options)?;
         Ok((unsealed.wrap(store, held.clone())?, held))
     }
 

@@ -99,6 +99,24 @@ impl Backend for TrustedSled {
     }
 }
 
+/// A backend that asks for the rebuild, but whose log does not survive power loss.
+struct WeakLog;
+
+impl Backend for WeakLog {
+    const NAME: &'static str = "sled";
+    const REBUILDS_DATA_AFTER_CRASH: bool = true;
+    type Log = SledStorageEngine;
+    type Data = SledKvStore;
+
+    fn open_log(dir: &Path, _: &BackendOptions) -> Result<Self::Log> {
+        SledStorageEngine::open(dir)
+    }
+    fn open_data(dir: &Path, options: &BackendOptions) -> Result<Self::Data> {
+        assert!(!options.is_rebuilt_after_crash);
+        Sled::open_data(dir, options)
+    }
+}
+
 /// A store that loses `key 1` if its directory has a file named `crashed`, and that fails to write the key `fail`.
 struct Weak<const REBUILDS: bool>;
 
@@ -111,7 +129,8 @@ impl<const REBUILDS: bool> Backend for Weak<REBUILDS> {
     fn open_log(dir: &Path, options: &BackendOptions) -> Result<Self::Log> {
         Files::open_log(dir, options)
     }
-    fn open_data(dir: &Path, _: &BackendOptions) -> Result<Self::Data> {
+    fn open_data(dir: &Path, options: &BackendOptions) -> Result<Self::Data> {
+        assert_eq!(options.is_rebuilt_after_crash, REBUILDS);
         let store = FileKvStore::open(dir)?;
         if dir.join("crashed").exists() {
             let pairs = store.scan(KeyRange::ALL, usize::MAX, Direction::Forward)?;
@@ -147,6 +166,12 @@ async fn the_file_log_alone_does_not_protect_sled_from_the_loss_of_an_old_part_o
     let keys = async |node| ready(node).await.range(d_engine::Range::all()).await.unwrap().records.len();
     assert!(keys(on::<TrustedSled>(copy_of(&dir).path())).await < 100);
     assert_eq!(keys(on::<Sled>(dir.path())).await, 100);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_next_to_a_log_in_sled_keeps_its_journal_and_is_not_sealed() {
+    let dir = stopped::<WeakLog>().await;
+    assert!(!is_sealed(dir.path()).unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread")]
