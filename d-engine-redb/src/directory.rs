@@ -10,6 +10,7 @@ use d_engine_core::directory::{FileLock, OpenDirectory, create_durably, parent_o
 use d_engine_core::platform::FileExt as _;
 #[cfg(windows)]
 use d_engine_core::platform::open_file;
+use d_engine_core::space::{Need, Volume};
 use d_engine_core::{Error, Result};
 
 use crate::writeback::Pauses;
@@ -18,7 +19,6 @@ const STORE: &str = "store";
 const REPLACEMENT: &str = "store.new";
 
 /// The space that a commit leaves free for other writers, so that they do not fill the disk during the commit.
-#[cfg(unix)]
 const RESERVE_BYTES: u64 = 32 << 20;
 
 /// A locked directory.
@@ -136,15 +136,25 @@ impl Directory {
 
     /// Returns `NoSpace` unless `bytes` can be written without using the reserve. After a failed write, redb rejects all calls
     /// until it is reopened, so a full disk must be detected in advance.
-    #[cfg(unix)]
     pub(crate) fn check_space(&self, bytes: u64) -> Result<()> {
-        d_engine_core::space::check_free("writing to the store", bytes + RESERVE_BYTES, &self.handle, &self.path)
+        Need::Write(bytes + RESERVE_BYTES).check("writing to the store", self.volume(), &self.path)
+    }
+
+    /// Returns `NoSpace` unless a copy of `bytes` fits next to the store.
+    pub(crate) fn admit_reclaim(&self, bytes: u64) -> Result<()> {
+        let need = Need::Reclaim { bytes, kept_free: RESERVE_BYTES };
+        need.check("rewriting the key-value store", self.volume(), &self.path)
+    }
+
+    #[cfg(unix)]
+    fn volume(&self) -> Option<Volume> {
+        Volume::around(&self.handle)
     }
 
     /// The free space is not known on Windows.
     #[cfg(windows)]
-    pub(crate) fn check_space(&self, _bytes: u64) -> Result<()> {
-        Ok(())
+    fn volume(&self) -> Option<Volume> {
+        None
     }
 
     pub(crate) fn locate(&self, name: &str) -> io::Result<PathBuf> {

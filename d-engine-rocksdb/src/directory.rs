@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use d_engine_core::directory::{FORMAT, FileLock, OpenDirectory, create_durably, has_format, make_private, parent_of};
+use d_engine_core::space::{Need, Volume};
 use d_engine_core::{Error, Result};
 
 const VERSION: u32 = 1;
@@ -120,7 +121,11 @@ impl Directory {
     }
 
     pub(crate) fn check_free(&self, doing: &str, bytes: u64) -> Result<()> {
-        d_engine_core::space::check_free(doing, bytes, &self.held, self.open.path())
+        self.check_need(doing, Need::Write(bytes))
+    }
+
+    pub(crate) fn check_need(&self, doing: &str, need: Need) -> Result<()> {
+        need.check(doing, Volume::around(&self.held), self.open.path())
     }
 }
 

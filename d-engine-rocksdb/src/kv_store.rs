@@ -224,7 +224,7 @@ impl KvStore for RocksKvStore {
         let generation = self.current();
         let must_stop = || is_cancelled() || self.current().number() != generation.number();
         let check_room = |doing: &str, bytes| {
-            self.check_room(generation.db(), doing, bytes).and_then(|()| self.directory.check_files(doing))
+            self.admit_reclaim(generation.db(), doing, bytes).and_then(|()| self.directory.check_files(doing))
         };
         if crate::reclaim::compact(generation.db(), &check_room, &self.failures, live_bytes, &must_stop)? {
             // RocksDB reports a failed compaction only to the next write or flush.

@@ -236,7 +236,7 @@ impl KvStore for SledKvStore {
         if is_compact && !has_leftovers(&self.current().database)? {
             return Ok(());
         }
-        self.current().database.check_space(usize::try_from(live_bytes).unwrap_or(usize::MAX))?;
+        self.current().database.admit_reclaim(live_bytes)?;
         let old = self.move_to_copy(live_bytes, is_cancelled);
         // Closing an abandoned copy syncs it, which writes must not wait for.
         let abandoned = lock(&self.copy).take();

@@ -1,8 +1,10 @@
-//! Measures a volume, and defines how much of it stays free. This module is not part of the public API.
+//! Measures a volume, and decides whether a write fits on it. This module is not part of the public API.
 //!
 //! The last part of a disk is kept for what gets a node out of a shortage: votes, deletes, membership changes and snapshots. It has two
 //! parts. The *reserve* is allocated to a file, so that other programs cannot take it. The *headroom* stays free, and absorbs the writes
 //! that are in flight when the shortage is noticed. A large job may use the headroom, except for its *floor*.
+//!
+//! A writer states its [`Need`], and [`Volume::needed_for`] adds what that kind of writer must leave free.
 
 use std::fs::File;
 use std::path::Path;
@@ -16,6 +18,41 @@ pub const LARGE_JOB_BYTES: u64 = 1 << 20;
 const HEADROOM_BYTES_MAX: u64 = 256 << 20;
 const RESERVE_BYTES_MAX: u64 = 32 << 20;
 const FLOOR_BYTES_MAX: u64 = 8 << 20;
+/// A scratch file leaves this multiple of its size to the log, the store and the snapshot.
+const SCRATCH_FACTOR: u64 = 8;
+
+/// What a writer is about to write.
+#[derive(Debug, Clone, Copy)]
+pub enum Need {
+    /// The bytes of a store's ordinary write, including what the store keeps free. It may be a deletion, so it may use the floor.
+    Write(u64),
+    /// The bytes of a snapshot, an archive or a new store. It may use the headroom, because a snapshot ends a shortage.
+    Copy(u64),
+    /// A copy that a store makes in order to drop deleted data.
+    Reclaim {
+        /// The size of the copy.
+        bytes: u64,
+        /// What the store keeps free for its ordinary writes, which continue meanwhile. It counts towards the floor.
+        kept_free: u64,
+    },
+    /// An addition to a temporary file. It frees nothing, so it leaves both margins.
+    Scratch {
+        /// The size of the addition.
+        bytes: u64,
+        /// The present size of the file.
+        file_bytes: u64,
+    },
+}
+
+impl Need {
+    /// Returns `NoSpace` unless this fits on `volume`, which holds `dir`. Everything fits on a volume of unknown size.
+    pub fn check(self, doing: &str, volume: Option<Volume>, dir: &Path) -> Result<()> {
+        match volume {
+            Some(volume) if volume.free < volume.needed_for(self) => Err(refusal(doing, volume.needed_for(self), dir)),
+            _ => Ok(()),
+        }
+    }
+}
 
 /// A file system's size and free space. Measuring it may block.
 #[derive(Debug, Clone, Copy, Default)]
@@ -47,9 +84,18 @@ impl Volume {
         (total > 0).then_some(Self { total, free })
     }
 
-    /// Returns the free space that a job needs in order to write `bytes`.
-    pub fn needed_for(self, bytes: u64) -> u64 {
-        bytes.saturating_add(if bytes < LARGE_JOB_BYTES { 0 } else { self.floor() })
+    /// Returns the free space that `need` requires: what it writes, and what it must leave.
+    pub fn needed_for(self, need: Need) -> u64 {
+        let floor = |bytes: u64| if bytes < LARGE_JOB_BYTES { 0 } else { self.floor() };
+        match need {
+            Need::Write(bytes) => bytes,
+            Need::Copy(bytes) => bytes.saturating_add(floor(bytes)),
+            Need::Reclaim { bytes, kept_free } => bytes.saturating_add(floor(bytes).max(kept_free)),
+            Need::Scratch { bytes, file_bytes } => {
+                let Margins { headroom, reserve } = Margins::on(self, true);
+                bytes.saturating_add(headroom + reserve).saturating_add(file_bytes.saturating_mul(SCRATCH_FACTOR))
+            }
+        }
     }
 
     /// Returns the space that a large job leaves free, so that no other write fails halfway.
@@ -81,24 +127,35 @@ impl Margins {
     }
 }
 
-/// Returns `NoSpace` unless a job can write `bytes` into the directory `dir`.
-pub fn check_fits(doing: &str, bytes: u64, dir: &Path) -> Result<()> {
-    match Volume::of(dir) {
-        Some(volume) if volume.free < volume.needed_for(bytes) => Err(refusal(doing, volume.needed_for(bytes), dir)),
-        _ => Ok(()),
-    }
-}
-
-/// Returns `NoSpace` unless `needed` bytes are free on the volume of `file`, which belongs to the store in `dir`.
-pub fn check_free(doing: &str, needed: u64, file: &File, dir: &Path) -> Result<()> {
-    match Volume::around(file) {
-        Some(volume) if volume.free < needed => Err(refusal(doing, needed, dir)),
-        _ => Ok(()),
-    }
-}
-
 /// Returns the error of work that waits until `needed` bytes are free on the volume of `dir`.
 pub fn refusal(doing: &str, needed: u64, dir: &Path) -> Error {
     let mib = needed.div_ceil(1 << 20);
     Error::NoSpace { doing: format!("{doing}, which needs {mib} MiB free on the volume of {}", dir.display()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn every_need_fits_in_the_space_that_its_refusal_names() {
+        let bytes = 10 * MIB;
+        for (need, mib) in [
+            (Need::Write(bytes), 10),
+            (Need::Copy(bytes), 18),
+            (Need::Reclaim { bytes, kept_free: 4 * MIB }, 18),
+            (Need::Reclaim { bytes, kept_free: 32 * MIB }, 42),
+            (Need::Reclaim { bytes: 0, kept_free: 4 * MIB }, 4),
+            (Need::Scratch { bytes, file_bytes: 0 }, 330),
+            (Need::Scratch { bytes, file_bytes: bytes }, 410),
+        ] {
+            let check = |free| need.check("copying", Some(Volume { total: 1 << 40, free }), Path::new("kv"));
+            let why = check(mib * MIB - 1).unwrap_err().to_string();
+            assert!(why.contains(&format!("needs {mib} MiB free on the volume of kv")), "{need:?}: {why}");
+            check(mib * MIB).unwrap();
+            need.check("copying", None, Path::new("kv")).unwrap();
+        }
+    }
 }

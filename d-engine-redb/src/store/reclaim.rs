@@ -32,7 +32,7 @@ pub(super) fn run(store: &RedbKvStore, live_bytes: u64, must_stop: &dyn Fn() -> 
     if commits.directory.store_bytes()? <= needed.saturating_add(WASTE_BYTES_MIN) {
         return Ok(());
     }
-    commits.directory.check_space(needed)?;
+    commits.directory.admit_reclaim(needed)?;
     *commits.writer()?.changed() = Some(Changed::default());
     let (mut writer, tree) = match replace(store, must_stop) {
         Ok(Some(replaced)) => replaced,

@@ -1,6 +1,7 @@
 //! Keeps enough of the disk free to flush what the memtables hold. If a flush fails, RocksDB rejects all writes until there is space.
 
 use d_engine_core::Result;
+use d_engine_core::space::Need;
 use rocksdb::properties::{CUR_SIZE_ACTIVE_MEM_TABLE, CUR_SIZE_ALL_MEM_TABLES, PropName};
 use rocksdb::{DB, FlushOptions};
 
@@ -34,6 +35,12 @@ impl RocksKvStore {
     /// Returns `NoSpace` unless the disk has room for the memtables and `bytes` more.
     pub(super) fn check_room(&self, db: &DB, doing: &str, bytes: u64) -> Result<()> {
         self.directory.check_free(doing, self.size_of(db, CUR_SIZE_ALL_MEM_TABLES)? + bytes + FLUSH_MARGIN)
+    }
+
+    /// Returns `NoSpace` unless a compaction may write `bytes`.
+    pub(super) fn admit_reclaim(&self, db: &DB, doing: &str, bytes: u64) -> Result<()> {
+        let kept_free = self.size_of(db, CUR_SIZE_ALL_MEM_TABLES)? + FLUSH_MARGIN;
+        self.directory.check_need(doing, Need::Reclaim { bytes, kept_free })
     }
 
     fn size_of(&self, db: &DB, memtables: &PropName) -> Result<u64> {

@@ -2,13 +2,16 @@
 
 use std::sync::atomic::Ordering;
 
+use d_engine_core::Result;
+use d_engine_core::space::{Need, Volume};
 use d_engine_core::sync::lock;
-use d_engine_core::{Result, space};
 
 use super::Database;
 
 /// The space that a write leaves free, for sled's buffered writes and its cleaning of old segments.
 const RESERVE_BYTES: u64 = 16 << 20;
+/// sled writes a pair again whenever its page is consolidated or split.
+const WRITE_FACTOR: u64 = 4;
 /// sled does not limit the writes that wait for the disk, so a write waits for them after this many bytes.
 const BUFFERED_BYTES_MAX: usize = 2 << 20;
 /// The size of a segment of sled's log, which is its default.
@@ -31,8 +34,14 @@ impl Database {
     /// Returns `NoSpace` unless `bytes` can be written without using the reserve. After a failed write, sled rejects all calls until it
     /// is reopened, so a full disk must be detected in advance.
     pub(crate) fn check_space(&self, bytes: usize) -> Result<()> {
-        // sled writes a pair again whenever its page is consolidated or split.
-        space::check_free("writing to the store", RESERVE_BYTES + 4 * bytes as u64, &self.file, self.open.path())
+        let need = Need::Write(RESERVE_BYTES + WRITE_FACTOR * bytes as u64);
+        need.check("writing to the store", Volume::around(&self.file), self.open.path())
+    }
+
+    /// Returns `NoSpace` unless a second database with `live_bytes` of pairs fits next to this one.
+    pub(crate) fn admit_reclaim(&self, live_bytes: u64) -> Result<()> {
+        let need = Need::Reclaim { bytes: live_bytes.saturating_mul(WRITE_FACTOR), kept_free: RESERVE_BYTES };
+        need.check("rewriting the key-value store", Volume::around(&self.file), self.open.path())
     }
 
     /// Flushes, and makes sled delete the files of large pages that were replaced or removed.

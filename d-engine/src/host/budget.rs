@@ -1,12 +1,12 @@
 //! Decides whether a job that writes a copy of the state may start.
 //!
-//! Only a store knows how large its files become, so a job is admitted on a low estimate. If it runs out of space, the budget remembers how
-//! much was too little. Either figure can be too high, so a waiting job gets another attempt at growing intervals.
+//! Only a store knows how large its files become, so the [`Need`] of a job is a low estimate. If it runs out of space, the budget remembers
+//! how much was too little. Either figure can be too high, so a waiting job gets another attempt at growing intervals.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use d_engine_core::space::{Volume, refusal};
+use d_engine_core::space::{Need, Volume, refusal};
 use d_engine_core::{Error, KeyValueCounts, Result};
 
 /// How long a figure that may be too high holds a job back. It doubles with each failed attempt.
@@ -69,13 +69,16 @@ impl Budget {
         let doublings = self.failure.as_ref().map_or(0, |failure| failure.earlier.min(DOUBLINGS_MAX));
         let has_waited = now >= *self.waiting_since.get_or_insert(now) + PATIENCE * (1 << doublings);
         let has_rested = self.failure.as_ref().is_none_or(|failure| now >= failure.rests_until);
-        let may_fit = |demand: &Demand| demand.volume.is_none_or(|it| it.free >= it.needed_for(demand.size.least));
+        let may_fit =
+            |demand: &Demand| demand.volume.is_none_or(|it| it.free >= it.needed_for(Need::Copy(demand.size.least)));
         if has_waited && has_rested && demands.iter().all(may_fit) { Ok(()) } else { Err(refused) }
     }
 
     /// Whether more free space would help. That includes a job that fits only if its data compresses.
     pub(crate) fn is_short(&self, demand: &Demand) -> bool {
-        demand.volume.is_some_and(|it| it.free < self.needed(demand, it).max(it.needed_for(demand.size.data)))
+        demand
+            .volume
+            .is_some_and(|it| it.free < self.needed(demand, it).max(it.needed_for(Need::Copy(demand.size.data))))
     }
 
     fn check(&self, doing: &str, demand: &Demand, now: Instant) -> Result<()> {
@@ -89,7 +92,9 @@ impl Budget {
     }
 
     fn needed(&self, demand: &Demand, volume: Volume) -> u64 {
-        volume.needed_for(demand.size.expected).max(self.failure_of(demand).and_then(|it| it.needed).unwrap_or(0))
+        volume
+            .needed_for(Need::Copy(demand.size.expected))
+            .max(self.failure_of(demand).and_then(|it| it.needed).unwrap_or(0))
     }
 
     /// A failure says nothing about another volume, or about a job that has shrunk since. If the job's size was unknown, the

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_api::SnapshotHead;
-use d_engine_core::{Error, HardState, Identity, LogSummary, space};
+use d_engine_core::space::{Need, Volume};
+use d_engine_core::{Error, HardState, Identity, LogSummary};
 use d_engine_raft::StartError;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
@@ -205,7 +206,8 @@ impl Repair<'_> {
         let deadline = self.deadline().max(Instant::now() + cost * COST_FACTOR);
         let advice = space_advice(&self.config.node.data_dir);
         let check = move |dir: &Path| {
-            space::check_fits("downloading a peer's snapshot", bytes, &volume::place_of(dir, "snapshots"))
+            let place = volume::place_of(dir, "snapshots");
+            Need::Copy(bytes).check("downloading a peer's snapshot", Volume::of(&place), &place)
         };
         while let Err(refusal) = self.on_disk(move |dir, _| Ok(check(dir))).await? {
             self.pause(deadline, &format!("{refusal}. {advice}")).await?;

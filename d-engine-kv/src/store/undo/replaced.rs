@@ -42,9 +42,14 @@ impl Replaced {
     }
 
     /// Moves the pairs in memory to a file in `directory`. After an error, they stay in memory.
-    pub(super) fn spill(&mut self, directory: &Path) -> io::Result<()> {
-        let spill = self.spill.take().map_or_else(|| Spill::create(directory), Ok)?;
-        self.spill.insert(spill).append(&self.latest)?;
+    ///
+    /// `NoSpace` means that no write was attempted.
+    pub(super) fn spill(&mut self, directory: &Path) -> Result<()> {
+        let failed = |error: io::Error| Error::io("writing a temporary file", error);
+        let spill = self.spill.take().map_or_else(|| Spill::create(directory), Ok).map_err(failed)?;
+        let spill = self.spill.insert(spill);
+        spill.admit(self.bytes as u64, directory)?;
+        spill.append(&self.latest).map_err(failed)?;
         (self.latest, self.bytes) = (BTreeMap::new(), 0);
         Ok(())
     }

@@ -12,8 +12,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use d_engine_core::space::{Margins, Volume};
-use d_engine_core::{Direction, KeyRange};
+use d_engine_core::space::{Need, Volume};
+use d_engine_core::{Direction, Error, KeyRange, Result};
 
 use crate::store::merge::directed;
 
@@ -22,6 +22,8 @@ const RUNS_MAX: usize = 128;
 const BLOCK_BYTES: usize = if cfg!(test) { 64 } else { 16 << 10 };
 /// The memory for the bounds of the blocks, which only long keys exhaust.
 const INDEX_BYTES_MAX: usize = 16 << 20;
+/// The maximum size of the file on a volume that cannot be measured.
+const UNMEASURED_BYTES_MAX: u64 = 64 << 20;
 
 /// A key and the place of its value, or `None` if the key did not exist.
 pub(super) type Entry = (Bytes, Option<Extent>);
@@ -56,11 +58,17 @@ impl Spill {
         Ok(Self { file: tempfile::tempfile_in(directory)?, runs: Vec::new() })
     }
 
+    /// Returns `NoSpace` unless a run of `bytes` fits in `directory`, where the file was created.
+    pub(super) fn admit(&self, bytes: u64, directory: &Path) -> Result<()> {
+        let file_bytes = self.file.metadata().map_err(|error| Error::io("measuring a temporary file", error))?.len();
+        Need::Scratch { bytes, file_bytes }.check("extending a temporary file", Volume::around(&self.file), directory)
+    }
+
     /// Adds a run. After an error, the earlier runs are still readable.
     pub(super) fn append(&mut self, pairs: &BTreeMap<Bytes, Option<Bytes>>) -> io::Result<()> {
         let end = self.file.seek(SeekFrom::End(0))?;
         if !self.has_room(end) {
-            return Err(io::Error::other("it has reached its maximum size, or its share of the free disk space"));
+            return Err(io::Error::other("it has reached its maximum size"));
         }
         let blocks = self.write_run(end, pairs).inspect_err(|_| _ = self.file.set_len(end))?;
         self.runs.push(Run { blocks, cached: RefCell::default() });
@@ -130,13 +138,8 @@ impl Spill {
     fn has_room(&self, file_bytes: u64) -> bool {
         let blocks = self.runs.iter().flat_map(|run| &run.blocks);
         let index_bytes: usize = blocks.map(|block| size_of::<Block>() + block.first.len() + block.last.len()).sum();
-        self.runs.len() < RUNS_MAX && index_bytes < INDEX_BYTES_MAX && file_bytes < self.file_bytes_max()
-    }
-
-    /// Leaves the node's margin of free space, and most of the rest, to the log, the store and the snapshot.
-    fn file_bytes_max(&self) -> u64 {
-        const BYTES_IF_UNKNOWN: u64 = 64 << 20;
-        Volume::around(&self.file).map_or(BYTES_IF_UNKNOWN, |volume| Margins::on(volume, true).spare(volume.free) / 8)
+        let may_grow = file_bytes < UNMEASURED_BYTES_MAX || Volume::around(&self.file).is_some();
+        self.runs.len() < RUNS_MAX && index_bytes < INDEX_BYTES_MAX && may_grow
     }
 }
 
@@ -201,7 +204,8 @@ mod tests {
                 (Spill::create(&std::env::temp_dir()).unwrap(), [(vec![0; key_bytes].into(), None)].into());
             assert_eq!((0..2 * RUNS_MAX).filter(|_| spill.append(&pairs).is_ok()).count(), runs);
         }
-        assert!(!Spill::create(&std::env::temp_dir()).unwrap().has_room(u64::MAX));
+        let spill = Spill::create(&std::env::temp_dir()).unwrap();
+        assert!(spill.admit(u64::MAX, &std::env::temp_dir()).is_err() || !spill.has_room(u64::MAX));
     }
 
     #[test]

@@ -31,10 +31,19 @@ struct Past {
     replaced: Replaced,
     reads: u64,
     reads_at_spill: u64,
-    has_spill_failed: bool,
+    spilling: Spilling,
     /// `replaced` has all pairs, and the store is irrelevant.
     is_detached: bool,
     is_cancelled: bool,
+}
+
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
+enum Spilling {
+    #[default]
+    Working,
+    /// Asking for room writes nothing, so every write asks again.
+    WaitingForRoom,
+    Failed,
 }
 
 impl UndoView {
@@ -65,16 +74,24 @@ impl UndoView {
     /// Moves the replaced values to a file if they exceed `bytes`. A view that is not being read gets no disk space.
     pub(super) fn spill_above(&self, bytes: usize, directory: &Path) {
         let mut past = lock(&self.past);
-        if past.replaced.memory_bytes() > bytes && past.reads > past.reads_at_spill && !past.has_spill_failed {
+        if past.replaced.memory_bytes() <= bytes
+            || past.reads == past.reads_at_spill
+            || past.spilling == Spilling::Failed
+        {
+            return;
+        }
+        let Err(error) = past.replaced.spill(directory) else {
             past.reads_at_spill = past.reads;
-            if let Err(error) = past.replaced.spill(directory) {
-                past.has_spill_failed = true;
-                tracing::warn!(
-                    directory = %directory.display(),
-                    %error,
-                    "could not extend the temporary file of a snapshot or long read; writes may wait until it finishes"
-                );
-            }
+            past.spilling = Spilling::Working;
+            return;
+        };
+        let spilling = if matches!(error, Error::NoSpace { .. }) { Spilling::WaitingForRoom } else { Spilling::Failed };
+        if std::mem::replace(&mut past.spilling, spilling) != spilling {
+            tracing::warn!(
+                directory = %directory.display(),
+                %error,
+                "could not extend the temporary file of a snapshot or long read; writes may wait until it finishes"
+            );
         }
     }
 

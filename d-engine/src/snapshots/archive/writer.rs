@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use d_engine_api::SnapshotSource;
 use d_engine_core::snapshot::{ChecksumWriter, Steady};
-use d_engine_core::{Error, Result, SnapshotChecksum, space};
+use d_engine_core::space::{Need, Volume};
+use d_engine_core::{Error, Result, SnapshotChecksum};
 
 use super::{Archive, ArchiveHead, END_MAGIC, named};
 use crate::util::fs::{io_error, parent, private, rename_new, sync_dir};
@@ -130,7 +131,7 @@ impl ArchiveWriter {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let beginning = format!(".{name}.unfinished-");
         remove_abandoned(parent(&path), &beginning);
-        space::check_fits("saving the archive", head.metadata.size, parent(&path))?;
+        Need::Copy(head.metadata.size).check("saving the archive", Volume::of(parent(&path)), parent(&path))?;
         let unfinished = path.with_file_name(format!("{beginning}{}", std::process::id()));
         let file = create_locked(&unfinished).map_err(io_error("creating", &unfinished))?;
         let output = Some(ChecksumWriter::new(BufWriter::new(Steady::new(file))));
