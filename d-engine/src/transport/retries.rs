@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use d_engine_api::SnapshotOffer;
+use d_engine_api::{FailureKind, SnapshotOffer};
 use tokio::time::Instant;
 
 /// Bounds the extra time that a receiver waits once it has recovered.
@@ -20,11 +20,21 @@ pub(crate) struct Retries {
     /// The earliest time for the next attempt.
     pub(super) not_before: Option<Instant>,
     warned: Option<Instant>,
-    /// The latest offer of an existing snapshot and its time, if it has failed.
+    /// The latest offer for which the replica had no room, and its time.
     pub(super) refused: Option<(SnapshotOffer, Instant)>,
 }
 
 impl Retries {
+    /// Records the response to an offer. A failure other than a lack of room says nothing about the replica's room.
+    pub(super) fn note_offer<T>(&mut self, offer: SnapshotOffer, response: &Result<T, String>, now: Instant) {
+        match response {
+            Ok(_) => self.refused = None,
+            // The released protocol carries a refusal only as text.
+            Err(why) if FailureKind::of_text(why) == FailureKind::DiskFull => self.refused = Some((offer, now)),
+            Err(_) => {}
+        }
+    }
+
     /// The offer that the replica must accept before another snapshot is built for it.
     pub(super) fn refused_offer(&self, now: Instant) -> Option<SnapshotOffer> {
         self.refused.clone().filter(|(_, at)| now < *at + REFUSAL_LIFETIME).map(|(offer, _)| offer)
@@ -44,7 +54,24 @@ impl Retries {
 
 #[cfg(test)]
 mod tests {
+    use d_engine_core::{SnapshotChecksum, SnapshotMetadata, space};
+
     use super::*;
+
+    #[test]
+    fn only_a_lack_of_room_holds_back_a_new_snapshot() {
+        let digest = SnapshotChecksum::new([0; 32]);
+        let offer = SnapshotOffer { from: 1, term: 1, metadata: SnapshotMetadata::default(), digest };
+        let no_room = space::refusal("installing a snapshot", 1, std::path::Path::new("snapshots")).to_string();
+        let down = "node 2 is unreachable".to_owned();
+        let now = Instant::now();
+        let mut retries = Retries::default();
+        let holds_back = |response: Result<(), String>| {
+            retries.note_offer(offer.clone(), &response, now);
+            retries.refused_offer(now).is_some()
+        };
+        assert_eq!([Err(down.clone()), Err(no_room), Err(down), Ok(())].map(holds_back), [false, true, true, false]);
+    }
 
     #[test]
     fn ten_minutes_of_failures_cause_an_attempt_every_two_seconds_and_a_warning_every_minute() {

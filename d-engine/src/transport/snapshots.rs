@@ -130,7 +130,7 @@ impl Sending {
         let total = metadata.size;
         let offer = SnapshotOffer { from: self.node, term: self.term, metadata, digest };
         let answer = self.transport.offer_snapshot(self.to, offer.clone()).await;
-        lock(&self.retries).refused = answer.is_err().then(|| (offer, Instant::now()));
+        lock(&self.retries).note_offer(offer, &answer, Instant::now());
         let mut sink = match answer? {
             SnapshotAnswer::Held(id) => return Ok(Some(id)),
             SnapshotAnswer::Accepted(sink) => sink,
