@@ -53,6 +53,8 @@ pub struct NodeReport {
     pub failure_kind: Option<FailureKind>,
     /// The node's only failure is a nearly full disk, so it still votes and applies entries. Releases up to 0.3.3 never set it.
     pub is_only_nearly_full: bool,
+    /// Why the node has no room to write a snapshot. This is not a failure: the node keeps serving, and its log grows.
+    pub snapshot_shortage: Option<String>,
     /// The running copies of members that the node has refused.
     pub duplicates: Vec<DuplicateReport>,
     /// Set while the node is too far behind to complete a quorum. The text follows the node's name: "is catching up: …".

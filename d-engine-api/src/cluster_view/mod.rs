@@ -280,6 +280,7 @@ impl NodeView {
         let mut notes = Vec::new();
         notes.extend(missing.filter(|_| status.failure.is_none()).map(|why| format!("not participating: {why}")));
         notes.extend(Some(std::mem::take(&mut self.note)).filter(|note| !note.is_empty()));
+        notes.extend(report.snapshot_shortage.clone());
         if let Some(expires_at) =
             report.certificate_expires_at.filter(|_| report.has_certificate(|it| it.expires_soon(now)))
         {

@@ -19,6 +19,7 @@ impl NodeReport {
         replace(self.digest.as_mut().and_then(|digest| digest.error.as_mut()), "the state could not be checked");
         replace(self.scrub.as_mut().and_then(|scrub| scrub.damage.as_mut()), "the scrub found damaged data");
         replace(self.backup.as_mut().and_then(|backup| backup.error.as_mut()), "the backup is failing");
+        replace(self.snapshot_shortage.as_mut(), "there is no room for a snapshot");
         for repair in &mut self.repairs {
             replace(Some(&mut repair.reason), "its data was unusable");
         }

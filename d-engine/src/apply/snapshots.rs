@@ -475,7 +475,7 @@ impl Snapshots {
         let served = std::mem::take(&mut self.progress.served);
         let lacks_room = result.as_ref().is_err_and(is_disk_full);
         let was_waiting = std::mem::replace(&mut self.progress.lacks_room, lacks_room) && lacks_room;
-        self.store.note_failure(result.as_ref().err().map(Error::to_string));
+        self.store.note_failure(result.as_ref().err());
         match result {
             Ok(()) => {
                 tracing::info!(node = self.node, index = at.index, "snapshot saved");

@@ -26,7 +26,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use d_engine_core::{Error, LogId, Membership, Result, SnapshotChecksum, SnapshotMetadata};
 use d_engine_kv::checkpoint;
@@ -37,6 +37,7 @@ pub(crate) use files::{Record, settle_data};
 use place::Place;
 use receiving::Receiving;
 
+use crate::damage::is_disk_full;
 use crate::util::fs::{create_dir, entries, io_error};
 use crate::util::sync::lock;
 
@@ -89,6 +90,8 @@ struct Shelf {
     marked: Option<Marked>,
     /// Why the last build has failed.
     failure: Option<String>,
+    /// The time of that failure, if it was a lack of room.
+    lacked_room_at: Option<Instant>,
 }
 
 /// A received snapshot that is marked as being installed.
@@ -287,8 +290,19 @@ impl SnapshotStore {
     }
 
     /// Notes why a build has failed; `None`: it has succeeded.
-    pub(crate) fn note_failure(&self, why: Option<String>) {
-        lock(&self.shelf).failure = why;
+    pub(crate) fn note_failure(&self, error: Option<&Error>) {
+        let why = error.map(Error::to_string);
+        let mut shelf = lock(&self.shelf);
+        shelf.failure = why;
+        shelf.lacked_room_at = error.is_some_and(is_disk_full).then(Instant::now);
+    }
+
+    /// Why a build waits for room, if one does.
+    pub(crate) fn shortage(&self) -> Option<String> {
+        /// A build that is still wanted asks again well within this time.
+        const LIFETIME: Duration = Duration::from_secs(10);
+        let shelf = lock(&self.shelf);
+        shelf.lacked_room_at.filter(|at| at.elapsed() < LIFETIME).and_then(|_| shelf.failure.clone())
     }
 
     /// Why the last build has failed.

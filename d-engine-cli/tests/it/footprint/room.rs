@@ -117,7 +117,7 @@ impl Site {
 
     fn build(&self) {
         self.advance();
-        self.walk("build", || self.save(&self.root));
+        self.walk("build", || self.save(&self.root).map_err(|why| self.shown_in_status(why)));
     }
 
     /// With room for two and a half snapshots on a volume of their own, each new one takes the place of the spare.
@@ -216,6 +216,16 @@ impl Site {
             std::thread::sleep(Duration::from_millis(250));
         }
         Ok(())
+    }
+
+    /// If the budget has refused a build with `why`, returns what `status` says about that instead.
+    fn shown_in_status(&self, why: String) -> String {
+        const BUILD: &str = "writing a snapshot, which needs";
+        if !why.contains(BUILD) {
+            return why;
+        }
+        let status = self.run(&["status"]);
+        status.err.lines().find(|line| line.contains(BUILD)).unwrap_or("status does not show the wait").to_owned()
     }
 
     /// An archive needs an ordinary snapshot, even from a node that takes checkpoints.

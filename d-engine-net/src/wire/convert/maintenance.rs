@@ -108,6 +108,7 @@ mod tests {
         let full = filled!(NodeReport {
             leader_priority: Some(0),
             catching_up: text(),
+            snapshot_shortage: text(),
             is_only_nearly_full: true,
             member_levels: vec![crate::api::MemberLevel::new(2, u128::MAX, 3)],
             shared_settings: vec![("raft.lease_reads".into(), "true".into())],

@@ -3523,6 +3523,9 @@ pub struct NodeStatus {
     /// The node's only failure is a nearly full disk, so it still votes and applies entries. Releases up to 0.3.3 never set it.
     #[prost(bool, tag = "71")]
     pub is_only_nearly_full: bool,
+    /// Why the node has no room to write a snapshot. This is not a failure: the node keeps serving, and its log grows.
+    #[prost(string, optional, tag = "72")]
+    pub snapshot_shortage: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Two processes that run as the same member, from copies of one data directory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

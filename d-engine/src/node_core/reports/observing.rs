@@ -29,6 +29,7 @@ impl NodeCore {
         let mut report = NodeReport::new(status);
         let commits = self.work.commits.percentiles();
         report.catching_up = self.catching_up();
+        report.snapshot_shortage = self.snapshots.shortage();
         report.store_limits = self.own_limits;
         report.member_levels = self.members.facts(&self.view.status());
         report.shared_settings = self.config.shared_settings();
