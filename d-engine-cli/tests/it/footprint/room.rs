@@ -2,6 +2,9 @@
 
 #![expect(clippy::print_stdout, reason = "the output of a failed test shows the earlier steps")]
 
+#[cfg(feature = "sled")]
+mod spill;
+
 use std::hash::{DefaultHasher, Hasher as _};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -29,17 +32,29 @@ struct Case {
     data_mib: u64,
     /// The free space of each step, in percent of the data. A step with ample space follows.
     steps: &'static [u64],
+    /// Whether the node is shut down as soon as a job waits, and then started with ample space.
+    shuts_down: bool,
 }
 
 #[test]
 fn a_sample_of_jobs_waits_for_room() {
     in_mount_namespace(|| {
-        let case = Case { flags: &[], has_history: false, has_three_volumes: false, data_mib: 4, steps: &[150] };
+        let case = Case {
+            flags: &[],
+            has_history: false,
+            has_three_volumes: false,
+            data_mib: 4,
+            steps: &[150],
+            shuts_down: false,
+        };
         std::thread::scope(|scope| {
             scope.spawn(|| Site::start(case).install());
-            let site = Site::start(Case { has_three_volumes: true, steps: &[50], ..case });
+            let mut site = Site::start(Case { has_three_volumes: true, steps: &[50], ..case });
             site.build();
             site.replace_spare();
+            site.download();
+            site.case.shuts_down = true;
+            site.install();
         });
     });
 }
@@ -50,8 +65,16 @@ fn every_job_waits_for_room_on_every_backend() {
     let built_in: &[&[&str]] = &[&["--engine=file"], &["--engine=redb"], &["--engine=sled"]];
     let rocksdb: &[&[&str]] = &[&["--engine=rocksdb"], &["--engine=rocksdb", "--set=snapshot.checkpoints=true"]];
     let walk = |flags| {
-        for (has_history, has_three_volumes) in [(false, false), (true, true), (true, false), (false, true)] {
-            let case = Case { flags, has_history, has_three_volumes, data_mib: 28, steps: &[0, 50, 150, 250, 400] };
+        let cases =
+            [(false, false), (true, true), (true, false), (false, true)].map(|(has_history, has_three_volumes)| Case {
+                flags,
+                has_history,
+                has_three_volumes,
+                data_mib: 28,
+                steps: &[0, 50, 150, 250, 400],
+                shuts_down: false,
+            });
+        for case in cases.into_iter().chain([Case { has_three_volumes: true, shuts_down: true, ..cases[0] }]) {
             let mut site = Site::start(case);
             site.build();
             site.replace_spare();
@@ -115,9 +138,9 @@ impl Site {
         site
     }
 
-    fn build(&self) {
+    fn build(&mut self) {
         self.advance();
-        self.walk("build", || self.save(&self.root).map_err(|why| self.shown_in_status(why)));
+        self.walk("build", |site| site.save(&site.root).map_err(|why| site.shown_in_status(why)));
     }
 
     /// With room for two and a half snapshots on a volume of their own, each new one takes the place of the spare.
@@ -148,9 +171,9 @@ impl Site {
         signal("STOP", &pids);
         self.node = start_node(self.case, &self.root.0, &self.addresses);
         self.read();
-        self.walk("install", || {
+        self.walk("install", |site| {
             signal("CONT", &pids);
-            let status = self.status(&self.addresses[2]);
+            let status = site.status(&site.addresses[2]);
             if status.applied >= index { Ok(()) } else { Err(status.failure.unwrap_or_default()) }
         });
     }
@@ -163,10 +186,13 @@ impl Site {
                 Ok(()) => return assert!(*percent > 100),
                 Err(why) => assert!(*percent <= 100 && why.contains(NEEDS), "{:?}: {why}", self.case),
             }
+            assert_eq!(std::fs::read_dir(&target.0).unwrap().count(), 0, "a refused download leaves no file");
         }
+        target.resize(AMPLE_BYTES);
+        self.save(&target).unwrap();
     }
 
-    fn reclaim(&self) {
+    fn reclaim(&mut self) {
         let logged = self.node.printed().len();
         let revision = self.retry(|| self.client.delete_range(Delete::prefix("deleted/"))).revision;
         if self.case.has_history {
@@ -174,27 +200,39 @@ impl Site {
             self.retry(|| self.client.compact(revision + 1));
         }
         self.advance();
-        self.walk("reclaim", || {
-            if disk_bytes(&self.root.0.join("n3/kv")) < self.case.data_mib * MIB * 7 / 8 {
+        self.walk("reclaim", |site| {
+            if disk_bytes(&site.root.0.join("n3/kv")) < site.case.data_mib * MIB * 7 / 8 {
                 return Ok(());
             }
-            Err(self.node.printed()[logged..].lines().rfind(|line| line.contains(NEEDS)).unwrap_or_default().to_owned())
+            let printed = site.node.printed();
+            // A restarted node has a new log.
+            let recent = printed.get(logged..).unwrap_or(&printed);
+            Err(recent.lines().rfind(|line| line.contains(NEEDS)).unwrap_or_default().to_owned())
         });
     }
 
     /// Adds free space in steps until the job has finished. Until then, `poll` returns what the node says about it.
-    fn walk(&self, job: &str, poll: impl Fn() -> Result<(), String>) {
-        let steps = self.case.steps.iter().map(|percent| self.case.data_mib * MIB * percent / 100);
+    fn walk(&mut self, job: &str, poll: impl Fn(&Self) -> Result<(), String>) {
+        let case = self.case;
+        let steps = case.steps.iter().map(|percent| case.data_mib * MIB * percent / 100);
         for free in steps.chain([AMPLE_BYTES]) {
             // The reserve alone would hold this little data. The node may have released it already.
             let _ = std::fs::remove_file(self.root.0.join("n3/RESERVE"));
             self.volumes.iter().for_each(|volume| volume.leave(free));
             let step = format!("{:?}: {job} with {} MiB free", self.case, free / MIB);
-            let outcome = self.settle(&step, free < AMPLE_BYTES, &poll);
+            let outcome = self.settle(&step, free < AMPLE_BYTES, || poll(self));
             println!("{step}: {outcome:?}");
             self.read();
             if outcome.is_ok() {
                 break;
+            }
+            if case.shuts_down {
+                assert_eq!(self.node.end_by("TERM"), 0, "{step}");
+                self.volumes.iter().for_each(|volume| volume.resize(AMPLE_BYTES));
+                self.node = start_node(case, &self.root.0, &self.addresses);
+                self.read();
+                self.settle(&format!("{step}, after a restart with room"), false, || poll(self)).unwrap();
+                return;
             }
         }
         self.volumes.iter().for_each(|volume| volume.resize(AMPLE_BYTES));
@@ -326,8 +364,11 @@ impl Tmpfs {
 
     /// Leaves `bytes` free, and one page more, because a size of 0 means no limit.
     fn leave(&self, bytes: u64) {
-        let used = || Volume::of(&self.0).map(|volume| volume.total - volume.free).unwrap();
-        eventually("the volume is resized", || self.try_resize(used() + bytes + 4096));
+        eventually("the volume is resized", || self.try_resize(self.used_bytes() + bytes + 4096));
+    }
+
+    fn used_bytes(&self) -> u64 {
+        Volume::of(&self.0).map(|volume| volume.total - volume.free).unwrap()
     }
 
     fn resize(&self, bytes: u64) {
