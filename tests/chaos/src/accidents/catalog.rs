@@ -102,6 +102,15 @@ pub(super) const ACCIDENTS: &[Accident] = &[
         needs_ballast: true,
         ..PLAIN
     },
+    Accident {
+        name: "no-room",
+        begin: All(scripts::leave_no_room_for_snapshot),
+        end: Each(|machine| machine.fill_disk(false)),
+        needs_snapshot: true,
+        needs_ballast: true,
+        needs_tmpfs: true,
+        ..PLAIN
+    },
     Accident { name: "repair", begin: All(scripts::begin_rejoin), harm: Harm::Emptied, needs_ballast: true, ..PLAIN },
     Accident { name: "restarts", begin: All(scripts::restart_often), ..PLAIN },
     // Volumes and files

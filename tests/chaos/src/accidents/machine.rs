@@ -227,6 +227,12 @@ impl Machine {
         if is_full { tmpfs.shrink() } else { tmpfs.grow() }
     }
 
+    /// Fills the disk, and also takes the node's reserve, which would hold the little data of a trial.
+    pub(super) fn exhaust_disk(&mut self) -> io::Result<()> {
+        unless_missing(fs::remove_file(self.data().join("RESERVE")))?;
+        self.fill_disk(true)
+    }
+
     /// Flips a bit in the last byte of every copy of `value` in the node's memory. False if there is none.
     pub(super) fn flip_in_memory(&self, value: &[u8], bit: u8) -> io::Result<bool> {
         let (Some(pid), [first, .., last]) = (self.process().and_then(Process::pid), value) else { return Ok(false) };

@@ -87,6 +87,25 @@ pub(super) fn begin_transfer(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
     Ok(())
 }
 
+/// Fills the victims' disks when the first one needs the leader's snapshot. It must refuse that, and say what it needs.
+pub(super) fn leave_no_room_for_snapshot(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
+    let node = nodes[0];
+    if fall_behind(site, node)?.is_some() {
+        // The node starts with room, but must not get the snapshot yet.
+        site.cut_off(node, true);
+        site.attempt("a start", |site| site.status(node).is_some())?;
+        site.machine(node).exhaust_disk()?;
+        site.cut_off(node, false);
+        let names_need = |why: String| why.contains("installing a snapshot, which needs");
+        site.attempt("a wait for room", |site| {
+            // This also takes what the node has freed since.
+            site.machine(node).exhaust_disk().is_ok()
+                && site.status(node).and_then(|its| its.failure).is_some_and(names_need)
+        })?;
+    }
+    nodes.iter().try_for_each(|node| site.machine(*node).fill_disk(true))
+}
+
 /// Keeps a node down until the others have purged entries that it lacks. Returns the index through which both have.
 fn fall_behind(site: &mut Site, node: Id) -> io::Result<Option<u64>> {
     site.machine(node).stop()?;
