@@ -131,6 +131,8 @@ impl Ticker {
             tracing::warn!(%error, "the removal of deleted data is paused until there is room");
         }
         let is_measuring = writer.measure_data(shared).unwrap_or(false);
-        self.has_background_work.store((has_more || is_measuring) && !shared.store.is_congested(), Ordering::Relaxed);
+        let is_splitting = writer.split_segments(shared, &has_time).unwrap_or(false);
+        let has_work = has_more || is_measuring || is_splitting;
+        self.has_background_work.store(has_work && !shared.store.is_congested(), Ordering::Relaxed);
     }
 }

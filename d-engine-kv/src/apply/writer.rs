@@ -161,11 +161,14 @@ impl Writer {
         let jump_before = live.tables.settings.jump;
         let room = |has_history| shared.watches.room(has_history, self.is_on_disk());
         let stage: Stage<'_> = &|value| shared.store.stage(value);
+        let index = &shared.reads.count_index;
+        let segments = index.current(&before);
         let deferral = Deferral {
             direct_keys_max: shared.store.direct_keys_max(live.tables.settings.history.is_some()),
             room: &room,
             // After a crash, a store with nothing but staged values would look like that of another program.
             stage: (before != Bookkeeping::default()).then_some(stage),
+            segments: segments.as_deref(),
         };
         // An application's commands can write any amount, so they must not be in the part that cannot stage.
         let is_first_alone = deferral.stage.is_none() && shared.handler.is_some() && self.is_on_disk();
@@ -198,6 +201,11 @@ impl Writer {
             let removal = live.retention.plan_with_chunk(&shared.store, holds, &evaluated.changes, &mut batch)?;
             if kept.is_none() || evaluated.deferred.iter().any(|deletion| !deletion.removal.keeps_history) {
                 holds.interrupt();
+            }
+            if let Some(segments) = &segments {
+                index.before_write(segments, evaluated.book.revision, &evaluated.changes, &evaluated.deferred);
+            } else if kept.is_some() {
+                index.note_history(&before);
             }
             // Publish access changes first, so that no reader or watcher sees a write made after its permission was revoked.
             live.tables.access.show_changes(&shared.access);
@@ -243,7 +251,7 @@ impl Writer {
         let was_stale = std::mem::replace(&mut live.stale, true);
         shared.app.interrupt_queries();
         shared.reads.paging.holds.interrupt();
-        let installed = shared.reads.book.change(|| install(live.cluster)).inspect_err(|_| shared.show_stored_access());
+        let installed = shared.reads.replace(|| install(live.cluster)).inspect_err(|_| shared.show_stored_access());
         if !was_stale && matches!(installed, Err(Error::NoSpace { .. })) {
             self.resume_if_unchanged(shared, &mut live);
         }
@@ -272,7 +280,7 @@ impl Writer {
         shared.reads.paging.holds.interrupt();
         shared.app.interrupt_queries();
         let emptied = || shared.store.replace_all(&mut std::iter::empty()).map(|()| Bookkeeping::default());
-        let book = shared.reads.book.change(emptied)?;
+        let book = shared.reads.replace(emptied)?;
         self.replaced(shared, &mut live, book)
     }
 

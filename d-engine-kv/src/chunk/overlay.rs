@@ -22,6 +22,7 @@ use crate::leases::table::Leases;
 use crate::store::merge::{Merged, compare, merge, until_none};
 use crate::store::removal::{Records, Removal};
 use crate::store::scan::Present;
+use crate::store::segments::Segments;
 use crate::store::staging::{Stage, read_record};
 
 /// The maximum number of deletions that one chunk defers because of their number of keys.
@@ -36,6 +37,8 @@ pub(crate) struct Deferral<'a> {
     pub(crate) room: &'a dyn Fn(bool) -> Room,
     /// `None` if nothing may be staged.
     pub(crate) stage: Option<Stage<'a>>,
+    /// The store's segments, if it has any. They speed up counts, and deferred deletions are tallied by them.
+    pub(crate) segments: Option<&'a Segments>,
 }
 
 /// The keys of a large deletion.
@@ -422,10 +425,16 @@ impl<'a> Overlay<'a> {
             run_len += u64::from(is_deleted);
             is_deleted
         };
+        let tally = |key: &[u8], deletion: &mut Deferred| {
+            if let Some(segments) = self.deferral.segments {
+                segments.tally(key, &mut deletion.tally);
+            }
+        };
         // Other writes wait for this loop, and copying the records would take most of its time.
         let is_visited = prevs.is_none()
             && walk.visit(|key, record| {
                 if take(Record::lease_of(record)?) {
+                    tally(&key[1..], &mut deletion);
                     deletion.add(&key[1..], record.len(), || Bytes::copy_from_slice(record));
                 }
                 Ok(())
@@ -437,6 +446,7 @@ impl<'a> Overlay<'a> {
                     if let Some(prevs) = &mut prevs {
                         prevs.push(record.clone().with_key(key.clone()));
                     }
+                    tally(&key, &mut deletion);
                     deletion.add(&key, record.bytes().len(), || record.into_bytes());
                 }
                 Ok(true)
@@ -469,9 +479,13 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// The number of keys in a range, if that is known without reading them.
+    /// The number of keys in a range, if that is known without reading them all.
     pub(crate) fn count(&self, range: &StoreRange) -> Result<Option<u64>> {
-        let stored = if self.deferred.is_empty() { self.count_stored(range)? } else { None };
+        let stored = match self.deferral.segments {
+            _ if !self.deferred.is_empty() => None,
+            Some(segments) => segments.count_if_large(&Present(self.store), range)?,
+            None => self.count_stored(range)?,
+        };
         let keys = range.behind(None, Direction::Forward);
         let slots = self.keys.iter().zip(&self.slots).filter(|(key, slot)| slot.changed && keys.contains(key));
         let adjust = |count: u64, (_, slot): (_, &Slot)| count + u64::from(slot.now.is_some()) - u64::from(slot.stored);
@@ -719,8 +733,12 @@ mod tests {
 
     /// Announces puts of 20 keys and carries out the first `puts`.
     fn changes(store: &MemKvStore, puts: usize) -> Vec<Change> {
-        let deferral =
-            Deferral { direct_keys_max: None, room: &|_| Room { with_prevs: 0, without_prevs: 0 }, stage: None };
+        let deferral = Deferral {
+            direct_keys_max: None,
+            room: &|_| Room { with_prevs: 0, without_prevs: 0 },
+            stage: None,
+            segments: None,
+        };
         let budget = Budget::new(usize::MAX, None);
         let mut overlay =
             Overlay::new(store, Bookkeeping { revision: 100, ..Bookkeeping::default() }, 20, budget, deferral);
@@ -736,8 +754,12 @@ mod tests {
     fn keys_that_are_only_read_stay_within_the_budget() {
         let store = MemKvStore::new();
         changes(&store, 20);
-        let deferral =
-            Deferral { direct_keys_max: None, room: &|_| Room { with_prevs: 0, without_prevs: 0 }, stage: None };
+        let deferral = Deferral {
+            direct_keys_max: None,
+            room: &|_| Room { with_prevs: 0, without_prevs: 0 },
+            stage: None,
+            segments: None,
+        };
         let book = Bookkeeping { revision: 200, keys: 20, ..Bookkeeping::default() };
         let mut overlay = Overlay::new(&store, book, 1, Budget::new(1_000, Some(&|_| 0)), deferral);
         assert!((0..20).all(|key| overlay.read(&[key]).unwrap().unwrap()[..] == [7; 200]));

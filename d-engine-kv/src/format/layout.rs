@@ -472,6 +472,15 @@ impl StoreRange {
         self.start >= self.end
     }
 
+    /// The arguments of [`of_keys`](Self::of_keys), for a range of user keys.
+    pub(crate) fn user_bounds(&self) -> (&[u8], Option<&[u8]>) {
+        (&self.start[1..], self.end.strip_prefix(&[USER_PREFIX]))
+    }
+
+    pub(crate) fn intersection(&self, other: &Self) -> Self {
+        Self::new((&self.start).max(&other.start).clone(), (&self.end).min(&other.end).clone())
+    }
+
     /// What precedes `part` in this range, and what follows it.
     pub(crate) fn around(self, part: &Self) -> [Self; 2] {
         [Self::new(self.start, part.start.clone()), Self::new(part.end.clone(), self.end)]

@@ -17,6 +17,8 @@ use crate::store::scan::Scan;
 /// The number of collections that wait for another page, and the maximum size of each.
 const WAITING_MAX: usize = 8;
 const WAITING_BYTES_MAX: usize = 2 << 20;
+/// The maximum size of any collection. A store on disk can have more changed keys than fit in memory.
+const BYTES_MAX: usize = 32 << 20;
 const KEY_OVERHEAD: usize = 80;
 
 /// The keys of `range` that have changed after `revision`, up to and including the revision `through`.
@@ -34,7 +36,8 @@ impl ChangedKeys {
         Self { revision, through: revision, bytes: range.bounds_len(), range, first_changes: BTreeMap::new() }
     }
 
-    /// Adds the changes up to `current`, the revision of the view. Returns `None` if the store has had more than `budget` of them.
+    /// Adds the changes up to `current`, the revision of the view. Returns `None` if the store has had more than `budget` of them,
+    /// or if they need too much memory.
     pub(crate) fn update(mut self, view: &dyn KvView, current: u64, mut budget: usize) -> Result<Option<Self>> {
         if current.saturating_sub(self.through) > budget as u64 {
             return Ok(None);
@@ -52,6 +55,9 @@ impl ChangedKeys {
                 if with_store_key(key, |key| range.contains(key) && !self.first_changes.contains_key(key)) {
                     self.first_changes.insert(store_key(key), self.through);
                     self.bytes += key.len() + KEY_OVERHEAD;
+                    if self.bytes > BYTES_MAX {
+                        return Ok(None);
+                    }
                 }
             }
         }

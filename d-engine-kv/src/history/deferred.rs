@@ -11,6 +11,7 @@ use crate::history::change::{Change, Omission, Room};
 use crate::history::size;
 use crate::store::long_records::LongRecords;
 use crate::store::removal::Removal;
+use crate::store::segments::Tally;
 
 /// One large deletion of a chunk.
 #[derive(Debug)]
@@ -21,6 +22,7 @@ pub(crate) struct Deferred {
     key_bytes: u64,
     record_bytes: u64,
     pub(crate) long_records: LongRecords,
+    pub(crate) tally: Tally,
     last_key: Vec<u8>,
     /// Deleted records that the chunk's own batch removes, because other commands of the chunk name their keys.
     pub(crate) touched: Vec<(Bytes, Record)>,
@@ -48,6 +50,7 @@ impl Deferred {
             key_bytes: 0,
             record_bytes: 0,
             long_records: LongRecords::default(),
+            tally: Tally::default(),
             last_key: Vec::new(),
             touched: Vec::new(),
             at,

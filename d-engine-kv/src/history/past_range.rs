@@ -221,13 +221,6 @@ impl Counts {
         counts.iter().rfind(|counted| counted.revision == revision && counted.range == *range).map(|found| found.count)
     }
 
-    /// The newest remembered revision, up to `last`, and the count of exactly this range there.
-    pub(crate) fn latest(&self, last: u64, range: &StoreRange) -> Option<(u64, u64)> {
-        let counts = lock(&self.0);
-        let same = counts.iter().filter(|counted| counted.revision <= last && counted.range == *range);
-        same.map(|counted| (counted.revision, counted.count)).max()
-    }
-
     pub(crate) fn remember(&self, revision: u64, range: StoreRange, count: u64) {
         if range.bounds_len() <= COUNTED_BOUNDS_LEN_MAX {
             let mut counts = lock(&self.0);

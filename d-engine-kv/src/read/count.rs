@@ -1,49 +1,189 @@
 //! Counts the keys of a range in a store that cannot do so itself.
+//!
+//! The writer keeps [`Segments`] current in memory, and ticks split those that have grown. That reads each new key once, and every
+//! key after a restart, so it begins only when counts are expected.
 
-use d_engine_core::{Direction, KvView, Result};
+use std::collections::VecDeque;
+use std::ops::Bound;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use d_engine_core::sync::lock;
+use d_engine_core::{Direction, KeyRange, KvStore, KvView, Result};
 
 use crate::format::layout::{Bookkeeping, StoreRange};
-use crate::history::past;
-use crate::history::past_range::{Counts, Past};
-use crate::store::scan::Scan;
-use crate::tables::Settings;
+use crate::history::change::Change;
+use crate::history::deferred::Deferred;
+use crate::store::scan::read_view;
+use crate::store::segments::{Segments, TARGET_KEYS_MIN};
 
-/// A range with fewer keys is simply scanned.
-const LARGE_KEYS: u64 = 256;
-/// For this many keys in a large range, one key outside it is counted.
-const INSIDE_PER_OUTSIDE: u64 = 4;
+/// A reader takes its version as soon as it has opened its view, so a few are enough.
+const VERSIONS_MAX: usize = 8;
 
-/// Returns the number of user keys in `range`. `now` is the view at its current revision.
-///
-/// A recent count of the same range is brought up to date from the history, if that is cheaper than a scan.
-pub(crate) fn current(now: Past<'_>, book: &Bookkeeping, range: &StoreRange, counts: &Counts) -> Result<u64> {
-    let updated = match counts.latest(book.revision, range) {
-        Some((revision, count)) if revision == book.revision => return Ok(count),
-        Some((revision, count)) if past::check(revision, book, &Settings::load(now.view)?).is_ok() => {
-            Past { revision, ..now }.growth(range, count / 16)?.and_then(|growth| count.checked_add_signed(growth))
-        }
-        _ => None,
-    };
-    let count = updated.map_or_else(|| scan(now.view, book.keys, range), Ok)?;
-    if count >= LARGE_KEYS {
-        counts.remember(book.revision, range.clone(), count);
-    }
-    Ok(count)
+/// The segments of the latest revisions. Every change to them holds the writer's lock.
+pub(crate) struct CountIndex {
+    /// Whether the store lacks `count_keys`.
+    is_needed: bool,
+    is_enabled: AtomicBool,
+    state: Mutex<State>,
 }
 
-/// Counts the keys inside the range or those outside it, whichever ends first.
-fn scan(view: &dyn KvView, total: u64, range: &StoreRange) -> Result<u64> {
-    let of = |range: StoreRange| Scan::new(view, range, Direction::Forward, usize::MAX);
-    let (mut inside, [mut before, mut after]) = (of(range.clone()), StoreRange::users().around(range).map(of));
-    let (mut count, mut others) = (0, 0);
-    while inside.next_pair()?.is_some() {
-        count += 1;
-        if count >= LARGE_KEYS && count % INSIDE_PER_OUTSIDE == 0 {
-            if before.next_pair()?.is_none() && after.next_pair()?.is_none() {
-                return Ok(total.saturating_sub(others));
-            }
-            others += 1;
+#[derive(Default)]
+struct State {
+    /// Changes when the store's contents are replaced, after which the same revision may have other keys.
+    generation: u64,
+    /// Oldest first.
+    versions: VecDeque<Version>,
+}
+
+/// Describes the revisions from `first` to `last`.
+struct Version {
+    first: u64,
+    last: u64,
+    segments: Arc<Segments>,
+}
+
+impl CountIndex {
+    pub(crate) fn new(store: &dyn KvStore) -> Self {
+        // No key is empty, so no pending deletion affects this range.
+        let range = StoreRange::of_keys(b"", Some(b"\0"));
+        let counted = read_view(store, |view| Ok(view.count_keys(range.behind(None, Direction::Forward))));
+        Self { is_needed: !matches!(counted, Ok(Some(_))), is_enabled: AtomicBool::new(false), state: Mutex::default() }
+    }
+
+    /// Enables the index after a large count. A count of all keys is cheap without it.
+    pub(crate) fn note_count(&self, count: u64, book: &Bookkeeping) {
+        if count > TARGET_KEYS_MIN && count != book.keys {
+            self.enable();
         }
     }
-    Ok(count)
+
+    /// Enables the index in a store with history, if that requires no long read. History suggests the etcd API, which counts with
+    /// every page.
+    pub(crate) fn note_history(&self, book: &Bookkeeping) {
+        if book.keys <= TARGET_KEYS_MIN {
+            self.enable();
+        }
+    }
+
+    fn enable(&self) {
+        self.is_enabled.store(self.is_needed, Ordering::Relaxed);
+    }
+
+    /// A reader calls this before it opens its view. Returns `None` if the index is disabled.
+    pub(crate) fn generation(&self) -> Option<u64> {
+        self.is_enabled.load(Ordering::Relaxed).then(|| lock(&self.state).generation)
+    }
+
+    /// The segments for a reader's view.
+    pub(crate) fn lookup(&self, generation: u64, revision: u64) -> Option<Arc<Segments>> {
+        let state = lock(&self.state);
+        let version = state.versions.iter().find(|version| (version.first..=version.last).contains(&revision))?;
+        (generation == state.generation).then(|| Arc::clone(&version.segments))
+    }
+
+    /// The segments of the writer's state, which `book` describes, unless the index is disabled.
+    pub(crate) fn current(&self, book: &Bookkeeping) -> Option<Arc<Segments>> {
+        if !self.is_enabled.load(Ordering::Relaxed) {
+            return None;
+        }
+        let revision = book.revision;
+        let versions = &mut lock(&self.state).versions;
+        // Later revisions belong to a write that has failed.
+        versions.retain(|version| version.first <= revision);
+        match versions.back_mut() {
+            Some(newest) if newest.last >= revision => newest.last = revision,
+            _ => *versions = [Version::new(revision, Segments::whole(book.keys))].into(),
+        }
+        versions.back().map(|newest| Arc::clone(&newest.segments))
+    }
+
+    /// Counts a chunk that leads from the [`current`](Self::current) segments to `revision`. This precedes the write, because a view
+    /// can show the batch before the write returns.
+    pub(crate) fn before_write(&self, current: &Segments, revision: u64, changes: &[Change], deferred: &[Deferred]) {
+        let mut changed = None;
+        for change in changes.iter().filter(|change| change.record.is_some() != change.prev.is_some()) {
+            let growth = if change.record.is_some() { 1 } else { -1 };
+            changed.get_or_insert_with(|| current.clone()).add(&change.key[1..], growth);
+        }
+        // Last, because they may have deleted keys that the changes created.
+        for deletion in deferred {
+            changed.get_or_insert_with(|| current.clone()).subtract(&deletion.tally);
+        }
+        let versions = &mut lock(&self.state).versions;
+        if let Some(segments) = changed {
+            if versions.len() == VERSIONS_MAX {
+                versions.pop_front();
+            }
+            versions.push_back(Version::new(revision, segments));
+        } else if let Some(newest) = versions.back_mut() {
+            newest.last = revision;
+        }
+    }
+
+    /// Splits a segment that is too large, and returns whether there was one. Nothing may write meanwhile.
+    pub(crate) fn split(&self, view: &dyn KvView, book: &Bookkeeping) -> Result<bool> {
+        let Some(current) = self.current(book) else { return Ok(false) };
+        let Some(segments) = current.split(view)? else { return Ok(false) };
+        if let Some(newest) = lock(&self.state).versions.back_mut() {
+            newest.segments = Arc::new(segments);
+        }
+        Ok(true)
+    }
+
+    /// Lets `replace` replace the store's contents. A view that is opened meanwhile may show either state, so it finds no segments.
+    pub(crate) fn replacing<T>(&self, replace: impl FnOnce() -> T) -> T {
+        lock(&self.state).versions.clear();
+        let result = replace();
+        lock(&self.state).generation += 1;
+        result
+    }
+}
+
+impl Version {
+    fn new(revision: u64, segments: Segments) -> Self {
+        Self { first: revision, last: revision, segments: Arc::new(segments) }
+    }
+}
+
+/// A view that counts large ranges of user keys through the segments of its revision.
+pub(crate) struct CountingView<'a> {
+    pub(crate) view: &'a dyn KvView,
+    pub(crate) segments: &'a Segments,
+}
+
+#[deny(clippy::missing_trait_methods, reason = "a default method would hide the view's own")]
+impl KvView for CountingView<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        self.view.get(key)
+    }
+
+    fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>> {
+        self.view.scan(range, limit, direction)
+    }
+
+    fn scan_within(
+        &self,
+        range: KeyRange<'_>,
+        limit: usize,
+        bytes: usize,
+        direction: Direction,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
+        self.view.scan_within(range, limit, bytes, direction)
+    }
+
+    fn count_keys(&self, range: KeyRange<'_>) -> Option<u64> {
+        let KeyRange { start: Bound::Included(start), end: Bound::Excluded(end) } = range else { return None };
+        let range = StoreRange::new(Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
+        if StoreRange::users().intersection(&range) != range {
+            return None;
+        }
+        // After an error, the caller scans the range, and reports the error if it recurs.
+        self.segments.count_if_large(self.view, &range).ok()?
+    }
+
+    fn visit_pairs(&self, range: KeyRange<'_>, f: &mut dyn FnMut(&[u8], &[u8])) -> bool {
+        self.view.visit_pairs(range, f)
+    }
 }

@@ -17,6 +17,7 @@ use crate::history::past_range::{Counts, Past};
 use crate::history::replicated::KeptHistory;
 use crate::leases::table::Lease;
 use crate::store::scan::Scan;
+use crate::store::segments::Segments;
 use crate::tables::{Settings, Tables};
 
 /// Records of a page whose query names no limit.
@@ -98,9 +99,10 @@ fn read_range(view: &dyn KvView, book: &Bookkeeping, range: &KvRange, paging: &P
             }
         }
         if (page.count_only || page.with_count && page.more) && !keys.is_empty() {
-            page.count = match view.count_keys(keys.behind(None, direction)) {
+            let known = paging.counts.known(revision, &keys);
+            page.count = match known.or_else(|| view.count_keys(keys.behind(None, direction))) {
                 Some(count) => count,
-                None => crate::read::count::current(past, book, &keys, &paging.counts)?,
+                None => Segments::whole(book.keys).count(view, &keys)?,
             };
         }
     } else {

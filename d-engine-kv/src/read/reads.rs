@@ -9,9 +9,13 @@ use d_engine_core::{Error, KvAnswer, KvQuery, KvStore, KvView, LogId, Result};
 use crate::format::layout::{BOOKKEEPING_KEY, Bookkeeping, store_key, with_store_key};
 use crate::format::record::Record;
 use crate::read::bookkeeping_cache::BookkeepingCache;
+use crate::read::count::{CountIndex, CountingView};
 use crate::read::query::Paging;
 use crate::store::deferred_delete::SweptStore;
 use crate::store::scan::read_view;
+
+/// If a reader is delayed while it opens a view, the index may have moved on. A newer view costs less than a scan.
+const COUNTING_ATTEMPTS: usize = 3;
 
 /// The state that queries use.
 pub(crate) struct Reads {
@@ -19,11 +23,18 @@ pub(crate) struct Reads {
     /// A cached copy of the store's bookkeeping record. It is never ahead of the store.
     pub(crate) book: BookkeepingCache,
     pub(crate) paging: Paging,
+    pub(crate) count_index: CountIndex,
 }
 
 impl Reads {
     pub(crate) fn new(store: Arc<SweptStore>, book: Bookkeeping) -> Self {
-        Self { store, book: BookkeepingCache::new(book), paging: Paging::default() }
+        let count_index = CountIndex::new(&*store);
+        Self { store, book: BookkeepingCache::new(book), paging: Paging::default(), count_index }
+    }
+
+    /// Lets `install` replace the store's contents.
+    pub(crate) fn replace(&self, install: impl FnOnce() -> Result<Bookkeeping>) -> Result<Bookkeeping> {
+        self.count_index.replacing(|| self.book.change(install))
     }
 
     pub(crate) fn get_value(&self, key: &[u8]) -> Result<Option<Bytes>> {
@@ -58,10 +69,37 @@ impl Reads {
             }
             _ => None,
         };
-        read_view(&*self.store, |view| {
-            let book = Bookkeeping::load(view)?;
-            Ok((evaluate(view, &book)?, book.last_applied))
-        })
+        let answer = |view: &dyn KvView, book: &Bookkeeping| {
+            let answer = evaluate(view, book)?;
+            if let KvAnswer::Count { count, .. } | KvAnswer::Counted { count, more: true, .. } = answer {
+                self.count_index.note_count(count, book);
+            }
+            Ok((answer, book.last_applied))
+        };
+        if let KvQuery::Range(range) = query
+            && (range.count_only || range.with_count)
+            && range.span.single_key().is_none()
+            && let Some(found) = self.in_counting_view(answer)?
+        {
+            return Ok(found);
+        }
+        read_view(&*self.store, |view| answer(view, &Bookkeeping::load(view)?))
+    }
+
+    /// Calls `read` with a view that counts through the index, or returns `None` if the index cannot provide one.
+    fn in_counting_view<T>(&self, read: impl Fn(&dyn KvView, &Bookkeeping) -> Result<T>) -> Result<Option<T>> {
+        for _ in 0..COUNTING_ATTEMPTS {
+            let Some(generation) = self.count_index.generation() else { break };
+            let found = read_view(&*self.store, |view| {
+                let book = Bookkeeping::load(view)?;
+                let segments = self.count_index.lookup(generation, book.revision);
+                segments.map(|segments| read(&CountingView { view, segments: &segments }, &book)).transpose()
+            })?;
+            if found.is_some() {
+                return Ok(found);
+            }
+        }
+        Ok(None)
     }
 }
 

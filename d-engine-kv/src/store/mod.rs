@@ -8,6 +8,7 @@ pub(crate) mod page;
 pub(crate) mod removal;
 mod retry;
 pub(crate) mod scan;
+pub(crate) mod segments;
 pub(crate) mod stack;
 pub(crate) mod staging;
 pub(crate) mod undo;

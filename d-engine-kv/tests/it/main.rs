@@ -5,6 +5,7 @@
 mod access;
 mod app;
 mod commands;
+mod counts;
 mod digest;
 mod history;
 mod history_layouts;

@@ -69,6 +69,22 @@ impl Writer {
         Ok(is_settled && size.bytes().is_none())
     }
 
+    /// Splits some segments of the count index, and returns whether more may be too large.
+    pub(crate) fn split_segments(&self, shared: &Shared, has_time: &dyn Fn() -> bool) -> Result<bool> {
+        let live = read_lock(&self.live);
+        // During a sweep, a scan may have to skip any number of deleted records.
+        if live.stale || shared.store.is_sweeping() {
+            return Ok(false);
+        }
+        let book = shared.reads.book.now();
+        while shared.reads.count_index.split(&Present(&*shared.store), &book)? {
+            if !has_time() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     pub(crate) fn data_bytes(&self, shared: &Shared) -> Option<u64> {
         shared.store.memory_bytes().or_else(|| *lock(&self.disk_data_bytes))
     }
