@@ -88,6 +88,12 @@ pub(crate) fn data(cache_bytes: usize, given: &BackendOptions) -> Result<Options
     options.set_level_zero_file_num_compaction_trigger(8);
     // Spreads the writeback of a table file, so that the log's fsyncs do not wait for all of it.
     options.set_bytes_per_sync(1 << 20);
+    // The last level holds most of the data, and the others are soon rewritten. The files of an installed snapshot count as the last
+    // level. An operator's `compression` applies to every level, so it must not be overridden there.
+    if given.get(tuning::COMPRESSION).is_none() {
+        options.set_compression_type(DBCompressionType::None);
+        options.set_bottommost_compression_type(DBCompressionType::Lz4);
+    }
     let mut options = tuning::apply(options, given)?;
     let mut table = BlockBasedOptions::default();
     table.set_block_size(8 << 10);
@@ -167,6 +173,40 @@ mod tests {
             assert_eq!(db.get(key.to_be_bytes()).unwrap().unwrap(), b"value");
         }
         counters.metric(PerfMetric::BlockReadByte) / GETS
+    }
+
+    /// Whether a flushed file, a file of the last level and a file for ingestion are compressed.
+    fn compressed_files(given: &BackendOptions) -> [bool; 3] {
+        let dir = tempfile::tempdir().unwrap();
+        let value = vec![7u8; 100_000];
+        let mut options = data(1 << 20, given).unwrap();
+        options.create_if_missing(true);
+        let db = DB::open(&options, dir.path().join("db")).unwrap();
+        // Overlapping files must be rewritten, whereas a single one may be moved.
+        for _ in 0..2 {
+            db.put("key", &value).unwrap();
+            db.flush().unwrap();
+        }
+        let flushed = db.live_files().unwrap()[0].size;
+        db.compact_range(None::<&[u8]>, None::<&[u8]>);
+        let compacted = db.live_files().unwrap()[0].size;
+
+        let table = dir.path().join("table.sst");
+        let mut writer = SstFileWriter::create(&options);
+        writer.open(&table).unwrap();
+        writer.put("key", &value).unwrap();
+        writer.finish().unwrap();
+        [flushed, compacted, table.metadata().unwrap().len() as usize].map(|bytes| bytes < value.len())
+    }
+
+    #[test]
+    fn only_the_last_level_is_compressed_unless_the_operator_chooses_otherwise() {
+        let with = |name: &str, value: &str| compressed_files(&BackendOptions::default().with(name, value));
+        assert_eq!(compressed_files(&BackendOptions::default()), [false, true, true]);
+        assert_eq!(with("compression", "lz4"), [true; 3]);
+        assert_eq!(with("compression", "none"), [false; 3]);
+        assert_eq!(with("bottommost_compression", "zstd"), [false, true, true]);
+        assert_eq!(with("bottommost_compression", "none"), [false; 3]);
     }
 
     #[test]

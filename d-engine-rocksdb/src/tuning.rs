@@ -4,6 +4,7 @@ use d_engine_core::{BackendOption, BackendOptions, Error, Result};
 use rocksdb::Options;
 
 pub(crate) const WRITE_BUFFER_SIZE: &str = "write_buffer_size";
+pub(crate) const COMPRESSION: &str = "compression";
 const SIZES: [&str; 3] = [WRITE_BUFFER_SIZE, "target_file_size_base", "max_bytes_for_level_base"];
 
 /// The names are RocksDB's own.
@@ -17,7 +18,7 @@ pub(crate) const OPTIONS: &[BackendOption] = &[
     BackendOption::new("level0_file_num_compaction_trigger", "number of level 0 files that starts a compaction"),
     BackendOption::new("level0_slowdown_writes_trigger", "number of level 0 files at which writes are delayed"),
     BackendOption::new("level0_stop_writes_trigger", "number of level 0 files at which writes stall"),
-    BackendOption::new("compression", "none, lz4 or zstd"),
+    BackendOption::new(COMPRESSION, "none, lz4 or zstd"),
     BackendOption::new("bottommost_compression", "none, lz4 or zstd, for the last level"),
 ];
 
