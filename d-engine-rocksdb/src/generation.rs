@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use d_engine_core::{Error, Result};
+use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{DB, IngestExternalFileOptions, Options, SstFileWriter};
 
 use crate::directory::{Directory, sync_dir};
@@ -17,6 +18,7 @@ use crate::error::name_error;
 use crate::gaps::Gaps;
 use crate::log_file;
 use crate::manifest::{self, Manifest};
+use crate::stalls::Stalls;
 
 const NAME: &str = "generation-";
 /// Where the files of a new generation are written before RocksDB takes them in.
@@ -34,6 +36,7 @@ pub(crate) struct Generation {
     db: DB,
     files: Files,
     pub(crate) gaps: Mutex<Gaps>,
+    pub(crate) stalls: Stalls,
 }
 
 impl fmt::Debug for Generation {
@@ -106,7 +109,13 @@ impl Generation {
             name_error(&doing(), &error)
         })?;
         manifest::note_synced(&path);
-        Ok(Self { number, db, gaps: Mutex::default(), files: Files { path, is_obsolete: AtomicBool::new(false) } })
+        Ok(Self {
+            number,
+            db,
+            gaps: Mutex::default(),
+            stalls: Stalls::default(),
+            files: Files { path, is_obsolete: AtomicBool::new(false) },
+        })
     }
 
     /// Makes a generation with this content, durably. It does not count yet; after an error nothing of it is left.
@@ -116,11 +125,28 @@ impl Generation {
         sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>,
         options: &Options,
     ) -> Result<Self> {
-        let path = path(directory.path(), number);
-        let built = remove(&path).and_then(|()| fill(directory, number, sorted, options));
+        Self::create(&path(directory.path(), number), || fill(directory, number, sorted, options))
+    }
+
+    /// Like [`build`](Self::build), for the next generation, from hard links to this one's files. Nothing may write meanwhile.
+    pub(crate) fn link_next(&self, dir: &Path, options: &Options) -> Result<Self> {
+        let number = self.number + 1;
+        let path = path(dir, number);
+        Self::create(&path, || {
+            let linked = Checkpoint::new(&self.db).and_then(|checkpoint| checkpoint.create_checkpoint(&path));
+            linked.map_err(|error| name_error(&format!("linking the table files into {}", path.display()), &error))?;
+            let next = Self::open(dir, number, false, options)?;
+            sync_dir(&path)?;
+            sync_dir(dir)?;
+            Ok(next)
+        })
+    }
+
+    fn create(path: &Path, build: impl FnOnce() -> Result<Self>) -> Result<Self> {
+        let built = remove(path).and_then(|()| build());
         if built.is_err() {
             // Best effort: open removes it too.
-            let _ = remove(&path);
+            let _ = remove(path);
         }
         built
     }

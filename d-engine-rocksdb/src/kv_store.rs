@@ -17,6 +17,7 @@ use d_engine_core::{
     BackendOptions, Checkpoints, Direction, Error, KeyRange, KvStore, KvView, Result, Scrubber, StoreMetric,
     WriteBatch, WriteOp, checksum,
 };
+use rocksdb::properties::BACKGROUND_ERRORS;
 use rocksdb::{FlushOptions, Options, WriteOptions};
 
 use crate::directory::{Content, Directory, replace_file, sync_dir};
@@ -24,6 +25,8 @@ use crate::error::{Failures, unchanged};
 use crate::generation::{self, Generation};
 use crate::multi_get::multi_get;
 use crate::options::{self, RocksKvOptions};
+use crate::reclaim;
+use crate::stalls::StallLimits;
 use crate::view::View;
 
 const GENERATION: &str = "GENERATION";
@@ -42,6 +45,7 @@ pub struct RocksKvStore {
     options: DataOptions,
     /// The size of a full memtable.
     write_buffer_bytes: u64,
+    stall_limits: StallLimits,
     writer: Mutex<()>,
     /// Held during a flush, so that every caller that waits for it gets its error.
     flushing: Mutex<()>,
@@ -78,10 +82,17 @@ impl RocksKvStore {
     pub(crate) fn open_tuned(dir: &Path, cache_bytes: usize, given: &BackendOptions) -> Result<Self> {
         let options = options::data(cache_bytes, given)?;
         let write_buffer_bytes = given.size(crate::tuning::WRITE_BUFFER_SIZE)?.unwrap_or(options::WRITE_BUFFER as u64);
-        Directory::open(dir, Content::Data, |directory| Self::open_in(directory, options, write_buffer_bytes))
+        Directory::open(dir, Content::Data, |directory| {
+            Self::open_in(directory, options, write_buffer_bytes, StallLimits::of(given))
+        })
     }
 
-    fn open_in(directory: Directory, options: Options, write_buffer_bytes: u64) -> Result<Self> {
+    fn open_in(
+        directory: Directory,
+        options: Options,
+        write_buffer_bytes: u64,
+        stall_limits: StallLimits,
+    ) -> Result<Self> {
         let dir = directory.path();
         let is_new = directory.is_new();
         let number = if is_new { first_generation(dir)? } else { read_pointer(dir)? };
@@ -100,6 +111,7 @@ impl RocksKvStore {
             current: RwLock::new(Arc::new(generation)),
             options: DataOptions(options),
             write_buffer_bytes,
+            stall_limits,
             writer: Mutex::new(()),
             flushing: Mutex::new(()),
             failures: Failures::of(directory.opened()),
@@ -115,6 +127,39 @@ impl RocksKvStore {
         let writer = self.writer.lock().map_err(|_| Error::Poisoned { why: "a write to the store panicked".into() })?;
         self.failures.check()?;
         Ok(writer)
+    }
+
+    /// Durably replaces the current generation, `old`. The caller holds the writer's lock.
+    fn replace(&self, old: &Generation, build: impl FnOnce() -> Result<Generation>) -> Result<()> {
+        let opened = self.directory.opened();
+        let next = opened.within(|_| build()).map_err(unchanged)?;
+        if let Err(error) = replace_file(self.directory.path(), GENERATION, pointer(next.number()).as_bytes()) {
+            next.retire();
+            return Err(opened.explain(error));
+        }
+        // After an error, either generation may be the current one after a crash.
+        self.directory.sync().map_err(|error| self.failures.poison(error))?;
+        *write_lock(&self.current) = Arc::new(next);
+        old.retire();
+        Ok(())
+    }
+
+    /// Continues in a new instance of RocksDB if a compaction has failed. Once one has filled the disk, an instance skips all those
+    /// whose input exceeds the free space, even if that input has been deleted (`sst_file_manager_impl.cc`).
+    fn resume_compactions(&self) -> Result<()> {
+        // Dropped after the lock, because closing it can take a second.
+        let old = self.current();
+        if self.property(old.db(), BACKGROUND_ERRORS)? == 0 {
+            return Ok(());
+        }
+        let _writer = self.lock_writer()?;
+        if self.current().number() != old.number() {
+            return Ok(());
+        }
+        self.adjust_stalls(&old, 0)?;
+        // This reports any failure that has stopped RocksDB.
+        self.failures.accepted("flushing the memtables", old.db().flush_opt(&FlushOptions::default()))?;
+        self.replace(&old, || old.link_next(self.directory.path(), &self.options.0))
     }
 
     /// Calls `f` with a view of the current generation.
@@ -179,7 +224,7 @@ impl KvStore for RocksKvStore {
             }
         }
         self.directory.check_files(doing)?;
-        self.admit(generation.db(), doing, steps.size_in_bytes() as u64)?;
+        self.admit(&generation, doing, steps.size_in_bytes() as u64)?;
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         self.failures.accepted(doing, generation.db().write_opt(steps, &options))
@@ -188,19 +233,7 @@ impl KvStore for RocksKvStore {
     fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>) -> Result<(), Error> {
         let _writer = self.lock_writer()?;
         let old = self.current();
-        let dir = self.directory.path();
-        let opened = self.directory.opened();
-        let next = opened.within(|_| Generation::build(&self.directory, old.number() + 1, sorted, &self.options.0));
-        let next = next.map_err(unchanged)?;
-        if let Err(error) = replace_file(dir, GENERATION, pointer(next.number()).as_bytes()) {
-            next.retire();
-            return Err(opened.explain(error));
-        }
-        // After an error it is not known which of the two counts after a crash.
-        self.directory.sync().map_err(|error| self.failures.poison(error))?;
-        *write_lock(&self.current) = Arc::new(next);
-        old.retire();
-        Ok(())
+        self.replace(&old, || Generation::build(&self.directory, old.number() + 1, sorted, &self.options.0))
     }
 
     fn flush(&self) -> Result<(), Error> {
@@ -208,7 +241,7 @@ impl KvStore for RocksKvStore {
         self.failures.check()?;
         let generation = self.current();
         let doing = "flushing the memtables";
-        self.check_room(generation.db(), doing, 0)?;
+        self.admit_flush(&generation, doing)?;
         self.directory.check_files(doing)?;
         self.failures.accepted(doing, generation.db().flush_opt(&FlushOptions::default()))?;
         generation.note_synced();
@@ -221,16 +254,21 @@ impl KvStore for RocksKvStore {
 
     /// Compacts the table files, one key range at a time.
     fn reclaim_space(&self, live_bytes: u64, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
-        let generation = self.current();
-        let must_stop = || is_cancelled() || self.current().number() != generation.number();
-        let check_room = |doing: &str, bytes| {
+        let check_room = |doing: &str, bytes: u64| {
+            let generation = self.current();
+            self.adjust_stalls(&generation, 0)?;
             self.admit_reclaim(generation.db(), doing, bytes).and_then(|()| self.directory.check_files(doing))
         };
-        if crate::reclaim::compact(generation.db(), &check_room, &self.failures, live_bytes, &must_stop)? {
-            // RocksDB reports a failed compaction only to the next write or flush.
-            self.flush()?;
+        if is_cancelled() || !reclaim::is_worthwhile(self.current().db(), &self.failures, live_bytes)? {
+            return Ok(());
         }
-        Ok(())
+        reclaim::check_fits(&check_room, live_bytes)?;
+        self.resume_compactions()?;
+        let generation = self.current();
+        let must_stop = || is_cancelled() || self.current().number() != generation.number();
+        reclaim::compact(generation.db(), &check_room, &self.failures, live_bytes, &must_stop)?;
+        // RocksDB reports a failed compaction only to the next write or flush.
+        self.flush()
     }
 
     /// Verifies the manifest and the table files, bypassing RocksDB's block cache.

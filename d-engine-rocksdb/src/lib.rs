@@ -35,6 +35,7 @@ mod multi_get;
 mod options;
 mod reclaim;
 mod scrub;
+mod stalls;
 mod tuning;
 mod view;
 

@@ -11,6 +11,8 @@ use crate::tuning;
 
 /// Bytes of writes in memory before they become a file.
 pub(crate) const WRITE_BUFFER: usize = 32 << 20;
+/// The number of the data's level 0 files that starts a compaction. Random writes make each one rewrite all of the next level.
+pub(crate) const LEVEL0_FILES: i32 = 8;
 
 /// Blocks of files that are kept in memory, for the log: it is read at its end, which the node holds in memory anyway.
 const LOG_CACHE: usize = 16 << 20;
@@ -84,8 +86,7 @@ pub(crate) fn data(cache_bytes: usize, given: &BackendOptions) -> Result<Options
     let mut options = common(false);
     options.set_memtable_prefix_bloom_ratio(0.02);
     options.set_memtable_whole_key_filtering(true);
-    // Random writes make each compaction of level 0 rewrite all of the next level.
-    options.set_level_zero_file_num_compaction_trigger(8);
+    options.set_level_zero_file_num_compaction_trigger(LEVEL0_FILES);
     // Spreads the writeback of a table file, so that the log's fsyncs do not wait for all of it.
     options.set_bytes_per_sync(1 << 20);
     // The last level holds most of the data, and the others are soon rewritten. The files of an installed snapshot count as the last

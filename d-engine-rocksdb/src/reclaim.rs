@@ -1,10 +1,12 @@
 //! Returns the space of deleted pairs. RocksDB compacts only when more is written, so an idle store would keep them.
 
-use d_engine_core::Result;
+use d_engine_core::{Error, Result};
+use rocksdb::properties::BACKGROUND_ERRORS;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB, LiveFile};
 
 use crate::error::Failures;
 
+const DOING: &str = "compacting the table files";
 /// The files are compacted if they exceed twice the live data by this much.
 const WASTE_BYTES_MIN: u64 = 16 << 20;
 /// The size of the files in one key range. A compaction cannot be interrupted, and delays those that writes depend on.
@@ -12,36 +14,47 @@ const RANGE_BYTES: usize = 256 << 20;
 /// The most that compacting a range is expected to write before it removes files. Files that only overlap the range count too.
 const OUTPUT_BYTES_MAX: u64 = 4 * RANGE_BYTES as u64;
 
-/// Compacts all keys if that is worthwhile, and returns whether it was.
+/// Whether the files occupy much more than the live data.
+pub(crate) fn is_worthwhile(db: &DB, failures: &Failures, live_bytes: u64) -> Result<bool> {
+    Ok(total_bytes(&list_files(db, failures)?) > live_bytes.saturating_mul(2).saturating_add(WASTE_BYTES_MIN))
+}
+
+/// Returns `NoSpace` unless there is room to rewrite `bytes`, one range at a time.
+pub(crate) fn check_fits(check_room: &dyn Fn(&str, u64) -> Result<()>, bytes: u64) -> Result<()> {
+    check_room(DOING, bytes.min(OUTPUT_BYTES_MAX))
+}
+
+/// Compacts all keys.
 pub(crate) fn compact(
     db: &DB,
     check_room: &dyn Fn(&str, u64) -> Result<()>,
     failures: &Failures,
     live_bytes: u64,
     must_stop: &dyn Fn() -> bool,
-) -> Result<bool> {
-    let doing = "compacting the table files";
-    let list_files = || failures.read("listing the table files", db.live_files());
-    let files = list_files()?;
-    let bytes_max = live_bytes.saturating_mul(2).saturating_add(WASTE_BYTES_MIN);
-    if total_bytes(&files) <= bytes_max {
-        return Ok(false);
-    }
+) -> Result<()> {
+    let count_errors = || failures.read("counting the failed compactions", db.property_int_value(BACKGROUND_ERRORS));
+    let files = list_files(db, failures)?;
     let mut options = CompactOptions::default();
     options.set_exclusive_manual_compaction(false);
     // The last level can hold deleted pairs that a view needed during an earlier compaction.
     options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
     for range in bounds(files).windows(2).take_while(|_| !must_stop()) {
         failures.check()?;
-        check_room(doing, live_bytes.min(OUTPUT_BYTES_MAX))?;
+        check_fits(check_room, live_bytes)?;
         db.compact_range_opt(range[0].as_ref(), range[1].as_ref(), &options);
     }
-    // Once a compaction has filled the disk, RocksDB silently skips those whose input exceeds the free space. The caller must retry.
-    let bytes = total_bytes(&list_files()?);
-    if bytes > bytes_max && !must_stop() {
-        check_room(doing, bytes.min(OUTPUT_BYTES_MAX))?;
+    // RocksDB does not report a compaction that ran out of space, or that it skipped after another one did. The caller must retry.
+    if !must_stop() && count_errors()?.is_some_and(|count| count > 0) && is_worthwhile(db, failures, live_bytes)? {
+        // Any other failure has stopped RocksDB, and a flush reports it.
+        check_fits(check_room, 0)?;
+        failures.accepted(DOING, db.flush())?;
+        return Err(Error::NoSpace { doing: DOING.to_owned() });
     }
-    Ok(true)
+    Ok(())
+}
+
+fn list_files(db: &DB, failures: &Failures) -> Result<Vec<LiveFile>> {
+    failures.read("listing the table files", db.live_files())
 }
 
 fn total_bytes(files: &[LiveFile]) -> u64 {

@@ -7,6 +7,10 @@ pub(crate) const WRITE_BUFFER_SIZE: &str = "write_buffer_size";
 pub(crate) const COMPRESSION: &str = "compression";
 const SIZES: [&str; 3] = [WRITE_BUFFER_SIZE, "target_file_size_base", "max_bytes_for_level_base"];
 
+pub(crate) const COMPACTION_TRIGGER: &str = "level0_file_num_compaction_trigger";
+pub(crate) const SLOWDOWN_TRIGGER: &str = "level0_slowdown_writes_trigger";
+pub(crate) const STOP_TRIGGER: &str = "level0_stop_writes_trigger";
+
 /// The names are RocksDB's own.
 pub(crate) const OPTIONS: &[BackendOption] = &[
     BackendOption::new(WRITE_BUFFER_SIZE, "size of one memtable, such as 64MiB"),
@@ -15,9 +19,9 @@ pub(crate) const OPTIONS: &[BackendOption] = &[
     BackendOption::new("max_open_files", "number of table files that are kept open"),
     BackendOption::new("target_file_size_base", "size of a table file, such as 64MiB"),
     BackendOption::new("max_bytes_for_level_base", "size of level 1, such as 256MiB"),
-    BackendOption::new("level0_file_num_compaction_trigger", "number of level 0 files that starts a compaction"),
-    BackendOption::new("level0_slowdown_writes_trigger", "number of level 0 files at which writes are delayed"),
-    BackendOption::new("level0_stop_writes_trigger", "number of level 0 files at which writes stall"),
+    BackendOption::new(COMPACTION_TRIGGER, "number of level 0 files that starts a compaction"),
+    BackendOption::new(SLOWDOWN_TRIGGER, "number of level 0 files at which writes are delayed"),
+    BackendOption::new(STOP_TRIGGER, "number of level 0 files at which writes stall"),
     BackendOption::new(COMPRESSION, "none, lz4 or zstd"),
     BackendOption::new("bottommost_compression", "none, lz4 or zstd, for the last level"),
 ];

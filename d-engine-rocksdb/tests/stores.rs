@@ -437,6 +437,68 @@ fn data_wait_for_rocksdb_to_recover_from_a_disk_that_it_has_filled() {
     }
 }
 
+#[test]
+fn deleting_returns_the_space_after_a_compaction_has_filled_the_disk() {
+    const KEYS: u8 = 80;
+    let disk = match LoopDisk::make(FileSystem::Ext4) {
+        Ok(disk) => disk,
+        Err(why) => {
+            let _ = writeln!(std::io::stderr().lock(), "a compaction that fills the disk: not checked, {why}");
+            return;
+        }
+    };
+    let dir = disk.dir().join("kv");
+    let store = RocksKvStore::open(&dir).unwrap();
+    let mut value = vec![0; 1 << 20];
+    fastrand::Rng::with_seed(1).fill(&mut value);
+    let write = |key: u8, value: Option<&[u8]>| {
+        until_there_is_room(|| {
+            let mut batch = WriteBatch::new();
+            // Makes all files overlap, as a state machine's applied index does.
+            batch.put(vec![0], vec![key]);
+            if let Some(value) = value {
+                batch.put(vec![key], value.to_vec());
+            } else {
+                batch.delete(vec![key]);
+            }
+            store.write(batch)
+        });
+    };
+    (1..=KEYS).for_each(|key| write(key, Some(&value[..])));
+    store.flush().unwrap();
+    let free = || d_engine_core::space::Volume::of(&dir).unwrap().free;
+    let mut filler = fs::File::create(disk.dir().join("filler")).unwrap();
+    while free() > 48 << 20 {
+        filler.write_all(&value).unwrap();
+    }
+
+    // These flushes start a compaction that does not fit, and leave more level 0 files than RocksDB accepts by default.
+    for _ in 0..40 {
+        write(1, None);
+        until_there_is_room(|| store.flush());
+    }
+    (2..KEYS).for_each(|key| write(key, None));
+    until_there_is_room(|| store.reclaim_space(1 << 20, &|| false));
+    write(1, Some(&b"new"[..]));
+    drop(store);
+
+    let tables = fs::read_dir(&dir).unwrap().filter_map(|entry| fs::read_dir(entry.unwrap().path()).ok()).flatten();
+    let bytes: u64 = tables.map(|file| file.unwrap().metadata().unwrap().len()).sum();
+    assert!(bytes < 4 << 20, "{bytes} bytes remain");
+    let store = RocksKvStore::open(&dir).unwrap();
+    assert_eq!(shown(&store).len(), 3);
+    assert!(store.get(&[KEYS]).unwrap().unwrap() == value);
+}
+
+/// Retries a call that returns `NoSpace`, as a node does.
+fn until_there_is_room(call: impl Fn() -> Result<(), Error>) {
+    let begun = std::time::Instant::now();
+    while let Err(error) = call() {
+        assert!(matches!(error, Error::NoSpace { .. }) && begun.elapsed().as_secs() < 120, "{error}");
+        std::thread::sleep(std::time::Duration::from_millis(100));
+    }
+}
+
 /// In a process of its own, since its other tests need file descriptors meanwhile.
 #[test]
 fn a_lack_of_file_descriptors_is_waited_out() {

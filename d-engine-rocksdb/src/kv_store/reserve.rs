@@ -2,10 +2,13 @@
 
 use d_engine_core::Result;
 use d_engine_core::space::Need;
-use rocksdb::properties::{CUR_SIZE_ACTIVE_MEM_TABLE, CUR_SIZE_ALL_MEM_TABLES, PropName};
+use rocksdb::properties::{
+    CUR_SIZE_ACTIVE_MEM_TABLE, CUR_SIZE_ALL_MEM_TABLES, LIVE_SST_FILES_SIZE, PropName, num_files_at_level,
+};
 use rocksdb::{DB, FlushOptions};
 
 use super::RocksKvStore;
+use crate::generation::Generation;
 use crate::options::WRITE_BUFFER;
 
 /// A table file may be this much larger than its memtable.
@@ -16,12 +19,12 @@ const AMPLE_BYTES: u64 = 1 << 30;
 
 impl RocksKvStore {
     /// Prepares a write of `bytes`, or returns `NoSpace`.
-    pub(super) fn admit(&self, db: &DB, doing: &str, bytes: u64) -> Result<()> {
-        let ample = self.write_buffer_bytes.saturating_mul(2).saturating_add(AMPLE_BYTES + bytes);
-        if self.directory.check_free(doing, ample).is_ok() {
+    pub(super) fn admit(&self, generation: &Generation, doing: &str, bytes: u64) -> Result<()> {
+        if self.adjust_stalls(generation, bytes)?.is_none() {
             return Ok(());
         }
-        let active = self.size_of(db, CUR_SIZE_ACTIVE_MEM_TABLE)?;
+        let db = generation.db();
+        let active = self.property(db, CUR_SIZE_ACTIVE_MEM_TABLE)?;
         if active + bytes + FLUSH_MARGIN >= self.write_buffer_bytes {
             return self.check_room(db, doing, bytes);
         }
@@ -32,19 +35,39 @@ impl RocksKvStore {
         self.directory.check_free(doing, bytes + FLUSH_MARGIN)
     }
 
+    /// Prepares a flush, or returns `NoSpace`. With very many level 0 files, it also needs room for their compaction.
+    pub(super) fn admit_flush(&self, generation: &Generation, doing: &str) -> Result<()> {
+        let db = generation.db();
+        let is_crowded =
+            self.adjust_stalls(generation, 0)?.is_some_and(|files| self.stall_limits.are_far_exceeded(files));
+        let bytes = if is_crowded { self.property(db, LIVE_SST_FILES_SIZE)?.min(AMPLE_BYTES) } else { 0 };
+        self.check_room(db, doing, bytes)
+    }
+
+    /// Lets RocksDB wait for a compaction only if the disk has ample room after a write of `bytes`. If it does not, returns the number
+    /// of level 0 files.
+    pub(super) fn adjust_stalls(&self, generation: &Generation, bytes: u64) -> Result<Option<u64>> {
+        let db = generation.db();
+        let ample = self.write_buffer_bytes.saturating_mul(2).saturating_add(AMPLE_BYTES + bytes);
+        let is_ample = self.directory.check_free("writing", ample).is_ok();
+        let files = if is_ample { None } else { Some(self.property(db, &num_files_at_level(0))?) };
+        let must_lift = files.is_some_and(|files| self.stall_limits.are_near(files));
+        generation.stalls.set_lifted(db, self.stall_limits, must_lift);
+        Ok(files)
+    }
+
     /// Returns `NoSpace` unless the disk has room for the memtables and `bytes` more.
     pub(super) fn check_room(&self, db: &DB, doing: &str, bytes: u64) -> Result<()> {
-        self.directory.check_free(doing, self.size_of(db, CUR_SIZE_ALL_MEM_TABLES)? + bytes + FLUSH_MARGIN)
+        self.directory.check_free(doing, self.property(db, CUR_SIZE_ALL_MEM_TABLES)? + bytes + FLUSH_MARGIN)
     }
 
     /// Returns `NoSpace` unless a compaction may write `bytes`.
     pub(super) fn admit_reclaim(&self, db: &DB, doing: &str, bytes: u64) -> Result<()> {
-        let kept_free = self.size_of(db, CUR_SIZE_ALL_MEM_TABLES)? + FLUSH_MARGIN;
+        let kept_free = self.property(db, CUR_SIZE_ALL_MEM_TABLES)? + FLUSH_MARGIN;
         self.directory.check_need(doing, Need::Reclaim { bytes, kept_free })
     }
 
-    fn size_of(&self, db: &DB, memtables: &PropName) -> Result<u64> {
-        let size = self.failures.read("reading the size of the memtables", db.property_int_value(memtables))?;
-        Ok(size.unwrap_or_default())
+    pub(super) fn property(&self, db: &DB, name: &PropName) -> Result<u64> {
+        Ok(self.failures.read("reading a property of the database", db.property_int_value(name))?.unwrap_or_default())
     }
 }
