@@ -55,7 +55,8 @@ impl NodeCore {
         }
         let Ok(request) = KvRequest::decode_bytes(command.clone()) else { return Ok(()) };
         let advice = if adds_data(&request) {
-            "Reads, deletes and compaction are still served, and writes will resume automatically once there is room"
+            "Reads, deletes and compaction are still served, and writes will resume automatically once there is room. \
+             Deleted data frees its space after the history is compacted, if a copy of the remaining data fits; otherwise, delete more"
                 .to_owned()
         } else if deletes_keys(&request.command)
             && let Some(counts) = self.call_machine(|machine| machine.key_value_counts())?
