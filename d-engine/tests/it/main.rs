@@ -25,6 +25,7 @@ mod dead_ends;
 mod external_stores;
 mod failing_storage;
 mod full_disks;
+mod history_layout;
 mod identity;
 mod large_states;
 mod last_applied;
