@@ -75,6 +75,33 @@ async fn rocksdb_recovers_with_a_write_buffer_larger_than_the_disk() {
     recover(&disk, backend, 0).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn single_deletes_leave_room_for_a_range_delete() {
+    let Some(disk) = disk() else { return };
+    let node = ready(builder(NodeConfig::for_dir(disk.dir()))).await;
+    let reserve = reserve_bytes(&disk);
+    // More than the margin, so that no snapshot can purge the log.
+    for number in 0..180 {
+        node.put(format!("old/{number}"), vec![7; MIB / 2]).await.unwrap();
+    }
+    fill(&disk, &node, reserve, 15).await;
+    // A long key uses as much of the log as several deletes of short ones.
+    let key = "k".repeat(20_000);
+    let deadline = Instant::now() + 5 * WITHIN;
+    loop {
+        // Another error is the brief pause in which the node releases its reserve.
+        let result = node.delete(key.clone()).await.map(drop);
+        if result.as_ref().is_err_and(|error| error.to_string().contains("d-engine delete --prefix")) {
+            break;
+        }
+        assert!(Instant::now() < deadline, "{result:?}");
+    }
+    assert!(node.get("old/0").await.unwrap().value.is_some());
+    eventually(|| node.delete_range(Delete::prefix("old/"))).await;
+    eventually(|| node.put("new", "value")).await;
+    node.shutdown().await.unwrap();
+}
+
 async fn recover_from_all(sample: u64, backend: fn(NodeConfig) -> NodeBuilder) {
     let runs_all = std::env::var("SHORTAGES").is_ok_and(|cases| cases == "all");
     for number in (0..CASES).filter(|number| runs_all || *number == sample) {

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use d_engine_api::{ClientError, Result};
-use d_engine_core::command::KvOp;
+use d_engine_core::command::{KvDelete, KvOp};
 use d_engine_core::{KvCommand, KvRequest, StoreLimits};
 
 use super::history_reservation::{Reservation, has_op};
@@ -17,6 +17,8 @@ use crate::node_core::NodeCore;
 
 /// The bytes that deletions may copy into the history during one shortage, so that many small ones need no compaction in between.
 const SHORT_COPY_BYTES: u64 = 4 << 20;
+/// With fewer entries since the last snapshot, deletes are not what has used up the margin.
+const SHORT_ENTRIES_MIN: u64 = 1_000;
 
 impl NodeCore {
     /// Whether [`check_write`](Self::check_write) could reject any of these commands. Almost all skip it.
@@ -67,6 +69,10 @@ impl NodeCore {
                 "The history still holds the deleted values; compact it (d-engine compact {}) before you delete more keys",
                 counts.revision
             )
+        } else if deletes_only_single_keys(&request.command) && self.is_log_using_up_margin() {
+            "Every request adds to the log, so the remaining space is kept for range deletes (d-engine delete --prefix PREFIX) and \
+             compaction"
+                .to_owned()
         } else {
             return Ok(());
         };
@@ -76,6 +82,11 @@ impl NodeCore {
             "the disk is full (no space left for more data on {}), so the write had no effect. {advice}",
             nodes.join(" and ")
         )))
+    }
+
+    /// Whether the log keeps growing into the last free space. Once that is gone, not even a range delete can be appended.
+    fn is_log_using_up_margin(&self) -> bool {
+        self.view.space.room().is_critical && self.applied() >= self.snapshots.newest_index() + SHORT_ENTRIES_MIN
     }
 
     /// Whether the command revokes a lease with little data, as the release of a lock does.
@@ -117,4 +128,15 @@ fn deletes_keys(command: &KvCommand) -> bool {
         KvCommand::Txn(txn) => has_op(txn, &|op| matches!(op, KvOp::Delete(_))),
         _ => false,
     }
+}
+
+fn deletes_only_single_keys(command: &KvCommand) -> bool {
+    let is_range = |delete: &KvDelete| delete.span.single_key().is_none();
+    let may_delete_many = match command {
+        KvCommand::DeleteRange(delete) => is_range(delete),
+        KvCommand::Txn(txn) => has_op(txn, &|op| matches!(op, KvOp::Delete(delete) if is_range(delete))),
+        KvCommand::LeaseRevoke { .. } => true,
+        _ => false,
+    };
+    deletes_keys(command) && !may_delete_many
 }
