@@ -3,7 +3,10 @@
 //! The floor is a committed entry. If the log holds an entry with the same index and term, the entries before it are the committed
 //! ones too (§3.5), so applying them has the same result as a crash that lost none of the state.
 
+use std::path::Path;
+
 use d_engine_api::PartNames;
+use d_engine_core::space::{Margins, Volume};
 use d_engine_core::{EntryKind, Error, KEY_VALUE_MACHINE, LogId, LogStore, Result, StateMachine};
 use d_engine_raft::{NodeId, Restored};
 use tokio::runtime::Handle;
@@ -12,7 +15,9 @@ use super::recovery::Stores;
 use crate::NodeConfig;
 use crate::apply::access_floor::{AccessFloor, Floor};
 use crate::apply::last_applied::{apply_unanswered, with_term_from_log};
+use crate::apply::machine::built_in_behind_wrappers;
 use crate::damage::Stage;
+use crate::node_core::SHORT_COPY_BYTES;
 use crate::util::threads::catch;
 
 /// Reads the floor, advances the state and `restored` to it if possible, and returns it. Blocks.
@@ -39,7 +44,7 @@ pub(super) fn restore(
         floor.resume_catch_up();
     }
     if let Floor::At { entry, .. } = floor.awaited() {
-        replay(stores.log, stores.machine, entry, config.storage.read_chunk_bytes, runtime);
+        replay(stores.log, stores.machine, entry, config, runtime);
         restored.last_applied = with_term_from_log(stores.machine, &restored.log);
     }
     // An older release may have applied changes without recording them.
@@ -57,12 +62,12 @@ fn has_been_member(restored: &Restored, node: NodeId) -> bool {
 
 /// Applies the log through `floor`, if it holds that entry. After a failure the node still starts: it refuses clients, and handles
 /// the cause when it applies the same entries under a leader.
-fn replay(log: &dyn LogStore, machine: &dyn StateMachine, floor: LogId, chunk_bytes: usize, runtime: &Handle) {
+fn replay(log: &dyn LogStore, machine: &dyn StateMachine, floor: LogId, config: &NodeConfig, runtime: &Handle) {
     let first = machine.last_applied().index + 1;
     if first > floor.index {
         return;
     }
-    let replayed = catch(|| runtime.block_on(apply_through(log, machine, first, floor, chunk_bytes)));
+    let replayed = catch(|| runtime.block_on(apply_through(log, machine, first, floor, config)));
     match replayed.unwrap_or_else(|what| Err(Error::backend(format!("the store panicked: {what}")))) {
         Ok(()) => tracing::info!(first, last = floor.index, "replayed the log to restore the access settings"),
         Err(error) => tracing::warn!(
@@ -78,20 +83,30 @@ async fn apply_through(
     machine: &dyn StateMachine,
     mut next: u64,
     floor: LogId,
-    chunk_bytes: usize,
+    config: &NodeConfig,
 ) -> Result<()> {
     let is_stored = log.purged().index < next && floor.index <= log.last_index();
     if !is_stored || log.get_entries(floor.index..=floor.index).await?.first().is_none_or(|entry| entry.id() != floor) {
         return Err(Error::invalid(format!("the log does not hold entry {floor}")));
     }
     while next <= floor.index {
-        let mut entries = log.read_limited(next..=floor.index, chunk_bytes).await?;
+        let mut entries = log.read_limited(next..=floor.index, config.storage.read_chunk_bytes).await?;
         if entries.is_empty() || entries.iter().zip(next..).any(|(entry, index)| entry.index != index) {
             return Err(Error::corrupt(format!("log: entries are missing from {next} on")));
         }
         next += entries.len() as u64;
         entries.retain(|entry| entry.kind == EntryKind::Command);
+        limit_history_copies(machine, &config.node.data_dir);
         apply_unanswered(machine, entries).await?;
     }
     Ok(())
+}
+
+/// Keeps replayed deletions from filling a disk that is short of space. The node's own measurements take over after the replay.
+fn limit_history_copies(machine: &dyn StateMachine, data_dir: &Path) {
+    let volume = Volume::of(&data_dir.join("kv")).or_else(|| Volume::of(data_dir));
+    let is_short = volume.is_some_and(|volume| Margins::on(volume, true).spare(volume.free) == 0);
+    if let Some(built_in) = built_in_behind_wrappers(machine) {
+        built_in.limit_history_copies(is_short.then_some(SHORT_COPY_BYTES));
+    }
 }

@@ -41,6 +41,7 @@ use requests::quota::Quotas;
 pub(crate) use requests::service::Service;
 #[cfg(feature = "server")]
 pub(crate) use requests::service::take_peer_event;
+pub(crate) use requests::write_checks::SHORT_COPY_BYTES;
 pub use tasks::access::admin_recovery::recover_admin;
 use tasks::checks::CheckRequest;
 use tasks::membership::addresses::Addresses;

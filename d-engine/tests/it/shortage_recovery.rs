@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
 use bytes::Bytes;
+use d_engine::access::AccessToken;
 use d_engine::cluster::FailureKind;
 use d_engine::config::Engine;
 use d_engine::{ClientError, Delete, Node, NodeBuilder, NodeConfig, Put, Txn};
@@ -99,6 +100,44 @@ async fn single_deletes_leave_room_for_a_range_delete() {
     assert!(node.get("old/0").await.unwrap().value.is_some());
     eventually(|| node.delete_range(Delete::prefix("old/"))).await;
     eventually(|| node.put("new", "value")).await;
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restoring_the_access_settings_does_not_copy_deleted_values_onto_a_short_disk() {
+    let Some(disk) = disk() else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let start = || ready(builder(NodeConfig::for_dir(dir.path())).backend::<d_engine_redb::Redb>());
+    let keys = || (0..100).map(|number| format!("old/{number}"));
+    let node = start().await;
+    node.keep_history(Some(Duration::ZERO)).await.unwrap();
+    for key in keys() {
+        node.put(key, vec![7; 1_000_000]).await.unwrap();
+    }
+    node.shutdown().await.unwrap();
+    let store = dir.path().join("kv");
+    let earlier_store = disk.dir().join("kv");
+    d_engine_core::directory::copy_dir(&store, &earlier_store).unwrap();
+
+    let node = start().await;
+    for key in keys() {
+        node.delete(key).await.unwrap();
+    }
+    node.access_on(&AccessToken::generate("admin").unwrap()).await.unwrap();
+    node.shutdown().await.unwrap();
+
+    // As after a crash, the store lacks the deletions. Its volume has no room for a copy of their values.
+    std::fs::remove_dir_all(&store).unwrap();
+    std::os::unix::fs::symlink(&earlier_store, &store).unwrap();
+    let filler = File::create(disk.dir().with_file_name("filler")).unwrap();
+    let space = rustix::fs::fstatvfs(&filler).unwrap();
+    let excess = space.f_bavail * space.f_frsize - 48 * MIB as u64;
+    rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, excess).unwrap();
+
+    let node = start().await;
+    let read = node.get("old/99").await.unwrap();
+    assert!(read.value.is_none());
+    eventually(|| node.compact(read.revision)).await;
     node.shutdown().await.unwrap();
 }
 

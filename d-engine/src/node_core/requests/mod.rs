@@ -15,4 +15,4 @@ pub(super) mod relay;
 pub(super) mod service;
 pub(super) mod snapshots;
 pub(super) mod store_limits;
-mod write_checks;
+pub(super) mod write_checks;

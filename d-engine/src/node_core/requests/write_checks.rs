@@ -16,7 +16,7 @@ use crate::host::room::Level;
 use crate::node_core::NodeCore;
 
 /// The bytes that deletions may copy into the history during one shortage, so that many small ones need no compaction in between.
-const SHORT_COPY_BYTES: u64 = 4 << 20;
+pub(crate) const SHORT_COPY_BYTES: u64 = 4 << 20;
 /// With fewer entries since the last snapshot, deletes are not what has used up the margin.
 const SHORT_ENTRIES_MIN: u64 = 1_000;
 
