@@ -6,7 +6,7 @@
 //!
 //! A replaced record is stored by key, or inline in the list of the revision. Inline records need no index, because a record's mod
 //! revision names the list that holds its predecessor. Each such chain starts at the current record or at one that is stored by key.
-//! This relies on a revision changing a key only once.
+//! It never crosses a deletion, whose record is always stored by key. This relies on a revision changing a key only once.
 
 use bytes::Bytes;
 use d_engine_core::{Direction, Error, KvReject, KvView, Result};
@@ -33,18 +33,13 @@ pub(crate) fn record_at(view: &dyn KvView, key: &[u8], revision: u64) -> Result<
         return Ok(current);
     }
     let later = replaced_after(view, &version_stem(key), revision)?.map_or(Ok(current), decode)?;
-    rewind(view, key, later, revision)
+    later.filter(|later| later.create_revision <= revision).map(|later| rewind(view, key, later, revision)).transpose()
 }
 
-/// Follows the chain from a record of `key` back to the one at `revision`.
-pub(crate) fn rewind(
-    view: &dyn KvView,
-    key: &[u8],
-    mut record: Option<Record>,
-    revision: u64,
-) -> Result<Option<Record>> {
-    while let Some(later) = record.take_if(|record| record.mod_revision > revision) {
-        record = decode(predecessor(view, key, later.mod_revision)?)?;
+/// Follows the chain from a record of `key` back to the one at `revision`, by which the key must have been created.
+pub(crate) fn rewind(view: &dyn KvView, key: &[u8], mut record: Record, revision: u64) -> Result<Record> {
+    while record.mod_revision > revision {
+        record = Record::decode(predecessor(view, key, record.mod_revision)?)?;
     }
     Ok(record)
 }

@@ -56,6 +56,20 @@ impl Past<'_> {
         expected: usize,
         f: &mut dyn FnMut(Bytes, Record) -> bool,
     ) -> Result<()> {
+        self.each_existing(range, direction, expected, &mut |key, later| {
+            let record = rewind(self.view, &key, later, self.revision)?;
+            Ok(f(key, record))
+        })
+    }
+
+    /// Like [`each`](Self::each), but a key may come with a later record, whose chain leads to the one at the revision.
+    fn each_existing(
+        self,
+        range: &StoreRange,
+        direction: Direction,
+        expected: usize,
+        f: &mut dyn FnMut(Bytes, Record) -> Result<bool>,
+    ) -> Result<()> {
         let mut versions = Versions::new(self, StoreRange::versions_of(range), direction, expected);
         let present = Scan::new(self.view, range.clone(), direction, usize::MAX).expecting(expected);
         let listed = if versions.scan.fits_one_step()? {
@@ -78,7 +92,7 @@ impl Past<'_> {
         mut present: Scan<'_>,
         changes: &mut dyn Iterator<Item = Result<(Bytes, FirstChange)>>,
         direction: Direction,
-        f: &mut dyn FnMut(Bytes, Record) -> bool,
+        f: &mut dyn FnMut(Bytes, Record) -> Result<bool>,
     ) -> Result<()> {
         for merged in merge(until_none(|| present.next()), changes, direction) {
             let pair = match merged? {
@@ -86,8 +100,8 @@ impl Past<'_> {
                 Merged::Changed { key, change, stored } => self.undo(&key, change, stored)?,
             };
             if let Some((key, record)) = pair
-                && let Some(record) = rewind(self.view, &key, Some(record), self.revision)?
-                && !f(key, record)
+                && record.create_revision <= self.revision
+                && !f(key, record)?
             {
                 break;
             }
@@ -118,9 +132,9 @@ impl Past<'_> {
             return Ok(count.saturating_add_signed(-growth));
         }
         let mut count = 0;
-        self.each(range, Direction::Forward, usize::MAX, &mut |_, _| {
+        self.each_existing(range, Direction::Forward, usize::MAX, &mut |_, _| {
             count += 1;
-            true
+            Ok(true)
         })?;
         Ok(count)
     }

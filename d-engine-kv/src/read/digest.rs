@@ -24,6 +24,8 @@ use crate::sessions;
 const SCHEME: u32 = 1;
 /// What reading a record costs besides its bytes. Without it, a rate limit in bytes would let small records occupy a whole CPU.
 const RECORD_COST_BYTES: usize = 128;
+/// The maximum that a lookup in the history adds to that.
+const LOOKUP_COST_BYTES_MAX: usize = 1_024;
 
 /// Opens a view. A thread holds it, because a view lives on the stack of `with_view`. It gives up once `blocks_writes` is set.
 pub(crate) fn begin(store: Arc<dyn KvStore>, blocks_writes: Arc<AtomicBool>) -> Result<Box<dyn DigestView>> {
@@ -113,7 +115,10 @@ impl KvView for PacedView<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         let value = self.view.get(key)?;
         if matches!(Place::of(key), Some(Place::Revision(_))) {
-            (self.pace.borrow_mut())(RECORD_COST_BYTES + value.as_ref().map_or(0, Bytes::len))?;
+            // A list is read once for each of its keys, but only one of its records is hashed each time.
+            (self.pace.borrow_mut())(
+                RECORD_COST_BYTES + value.as_ref().map_or(0, |list| list.len().min(LOOKUP_COST_BYTES_MAX)),
+            )?;
         }
         Ok(value)
     }

@@ -5,21 +5,25 @@
 
 use std::path::Path;
 
+use d_engine_core::Result;
+
 use super::engine_name::name_of;
 use super::traces::has_no_files;
-use crate::file_names::{HISTORY_BY_REVISION, KV, MACHINE};
+use crate::file_names::{HISTORY_BY_REVISION, KV, MACHINE, REPAIR};
 use crate::util::fs::replace;
 
-/// Whether no node has used the directory yet.
+/// Whether no node has used the directory yet. A repair may have set aside everything except its marker.
 pub(crate) fn is_new(dir: &Path) -> bool {
-    matches!(name_of(dir), Ok(None)) && has_no_files(dir, KV) && !dir.join(MACHINE).exists()
+    matches!(name_of(dir), Ok(None))
+        && has_no_files(dir, KV)
+        && ![MACHINE, REPAIR].iter().any(|name| dir.join(name).exists())
 }
 
-/// Returns whether the history is stored by revision. A directory that `was_new` before its stores were opened is marked first.
-pub(crate) fn select_by_revision(dir: &Path, was_new: bool) -> bool {
-    let marker = dir.join(HISTORY_BY_REVISION);
-    if was_new && let Err(error) = replace(&marker, "") {
-        tracing::warn!(%error, "cannot record the layout of the history; this node keeps the slower layout of 0.3.3");
-    }
-    marker.exists()
+/// Selects history by revision for a new directory.
+pub(crate) fn select_by_revision(dir: &Path) -> Result<()> {
+    replace(&dir.join(HISTORY_BY_REVISION), "")
+}
+
+pub(crate) fn is_by_revision(dir: &Path) -> bool {
+    dir.join(HISTORY_BY_REVISION).exists()
 }

@@ -203,7 +203,6 @@ impl Parts {
         let mut config = config.clone();
         config.fit_to_memory(memory);
         let (dir, options) = (&config.node.data_dir, config.storage.backend_options());
-        let is_new = history_layout::is_new(dir);
         if backend.name == Engine::File.name() {
             // The layout identifies this backend too, so a full disk need not prevent a start. The label would misdescribe the
             // caller's own log.
@@ -213,7 +212,11 @@ impl Parts {
                 tracing::debug!(%error, "cannot record the storage engine in the data directory");
             }
         } else if !backend.is_volatile {
+            let is_new = history_layout::is_new(dir);
             label(dir, backend.name).map_err(StartupStep::CreatingDirectory.failed())?;
+            if is_new && self.machine.is_none() && self.open_machine.is_none() {
+                history_layout::select_by_revision(dir).map_err(StartupStep::CreatingDirectory.failed())?;
+            }
         }
         self.hold_dir(&config)?;
         // Another backend may rename its directory while it opens it.
@@ -250,12 +253,10 @@ impl Parts {
                 open_or_rebuild(&config, open)?
             };
             self.store_dirs.extend(is_built_in.then_some(held));
-            let is_on_disk = !backend.is_volatile && data.memory_bytes().is_none();
             let machine = unless_panic(&kv, || KvStateMachine::from_arc(data));
             let machine = machine.map_err(StartupStep::OpeningMachine.failed())?;
-            self.check_dir()?;
-            let is_by_revision = is_on_disk && history_layout::select_by_revision(dir, is_new);
-            let machine = if is_by_revision { machine.with_history_by_revision() } else { machine };
+            let machine =
+                if history_layout::is_by_revision(dir) { machine.with_history_by_revision() } else { machine };
             let machine = machine.with_snapshot_compression(config.snapshot.compression.into());
             let machine = machine.with_value_len_max(config.limits.max_value_bytes);
             let machine = if backend.is_volatile { machine } else { machine.with_scratch_directory(dir) };
