@@ -100,7 +100,7 @@ fn open(kind: &str, dir: &Path) -> KvStateMachine {
     match kind {
         "mem" => KvStateMachine::new(MemKvStore::new()),
         "file" => KvStateMachine::new(FileKvStore::open(dir).unwrap()),
-        _ => KvStateMachine::new(SledKvStore::open(dir).unwrap()),
+        _ => KvStateMachine::new(SledKvStore::open(dir).unwrap()).map(KvStateMachine::with_history_by_revision),
     }
     .unwrap()
 }
