@@ -229,6 +229,11 @@ impl Driver {
         self.raft.applied < self.raft.apply_sent
     }
 
+    /// The size of the entries that were appended in this run, and are not yet applied.
+    pub fn unapplied_bytes(&self) -> usize {
+        self.raft.log.unapplied().0
+    }
+
     /// Whether the state machine's queue is full. It gets no more entries until [`Input::Applied`].
     pub fn is_apply_full(&self) -> bool {
         self.raft.apply_sent >= self.raft.applied + MAX_APPLYING_ENTRIES

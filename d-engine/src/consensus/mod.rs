@@ -5,6 +5,7 @@
 //! here blocks.
 
 mod calls;
+mod intake;
 mod remote_results;
 mod round_trips;
 mod stall;
@@ -16,6 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use d_engine_core::LogStore;
 use d_engine_raft::{
     Answer, Body, Command, Driver, Event as CoreEvent, Input, Message, NodeId, Rejection, SnapshotTask,
@@ -43,6 +45,7 @@ use crate::util::clock::Clock;
 use crate::util::trace;
 use crate::view::{Stall, View};
 use calls::{Calls, Order, PROPOSAL};
+use intake::Intake;
 use remote_results::RemoteResults;
 use round_trips::RoundTrips;
 use stall::StallDetector;
@@ -71,6 +74,8 @@ pub(crate) struct Parts {
     pub(crate) recent_results: Arc<Mutex<RecentResults>>,
     /// How long the node may go without progress before it is reported as stalled.
     pub(crate) stall_limit: Duration,
+    /// Whether a command is one that a follower without room defers.
+    pub(crate) adds_data: fn(&Bytes) -> bool,
 }
 
 struct SendingTask {
@@ -100,6 +105,7 @@ pub(crate) struct Consensus {
     round_trips: RoundTrips,
     remote_results: RemoteResults,
     stalls: StallDetector,
+    intake: Intake,
     traced_writes: TracedWrites,
     /// Nothing has been given to the apply thread since this node led.
     has_led: bool,
@@ -113,6 +119,7 @@ impl Consensus {
             groups: Groups::new(Arc::clone(&parts.work)),
             remote_results: RemoteResults::new(Arc::clone(&parts.recent_results)),
             stalls: StallDetector::new(parts.stall_limit),
+            intake: Intake::new(parts.adds_data),
             parts,
             events: Vec::new(),
             calls: Calls::default(),
@@ -210,7 +217,7 @@ impl Consensus {
     }
 
     /// Handles a message that is meant for the runtime, or returns it as an event for the core.
-    fn core_message(&mut self, from: NodeId, message: Message) -> Option<CoreEvent> {
+    fn core_message(&mut self, from: NodeId, mut message: Message) -> Option<CoreEvent> {
         if self.round_trips.is_answer(&message) {
             if let Some(time) = self.round_trips.take(from, &message, self.parts.clock.now()) {
                 self.parts.work.answered(from, time);
@@ -229,6 +236,7 @@ impl Consensus {
             {
                 sending.responded.notify_one();
             }
+            self.intake.limit(&mut message, &self.parts.view.space, self.parts.core.unapplied_bytes());
             return Some(Input::Message { from, message }.into());
         }
         None
@@ -380,9 +388,9 @@ impl Consensus {
                 if let Some(reply) = self.calls.take_read(id) {
                     if self.parts.applied.load(Ordering::Acquire) >= index {
                         self.calls.done(reply);
-                    } else if self.parts.view.stall() == Some(Stall::Disk) {
+                    } else if let Some(stall) = self.stall_by_disk() {
                         // Fails at once, so that the client tries another node.
-                        let why = format!("node {} {}", self.parts.view.node(), Stall::Disk);
+                        let why = format!("node {} {stall}", self.parts.view.node());
                         self.calls.refuse_read(reply, Rejection::Unavailable { why });
                     } else {
                         self.jobs.push(ApplyJob::ReadAt { index, reply });
@@ -397,6 +405,12 @@ impl Consensus {
             }
             Answer::Transferred { id } => self.calls.transferred(id),
         }
+    }
+
+    /// This node's stall, if the cause is that its disk hangs or has no room for entries.
+    fn stall_by_disk(&self) -> Option<Stall> {
+        let view = &self.parts.view;
+        view.stall().filter(|stall| *stall == Stall::Disk || view.space.deferred_entry().is_some())
     }
 
     /// Hands jobs to the state machine's side. The apply thread is woken for none of them: the thread that takes this turn applies

@@ -47,6 +47,7 @@ fn consensus_by(clock: Arc<dyn Clock>, tokio: &Handle) -> Consensus {
         work: Arc::default(),
         recent_results: Arc::default(),
         stall_limit: config.stall_limit(),
+        adds_data: |_| false,
         tokio: tokio.clone(),
     })
 }

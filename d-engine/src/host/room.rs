@@ -9,6 +9,8 @@ pub(crate) struct Room {
     /// The bytes that can be written before the shortage begins.
     pub(crate) spare: u64,
     pub(crate) headroom: u64,
+    /// The bytes that a follower can fill with new data. The reserve and half of the headroom are kept for the leader's snapshot.
+    pub(crate) for_entries: u64,
     /// Whether the headroom and a part of the reserve are used up. The rest lets a store write a deletion and a small snapshot.
     pub(crate) is_critical: bool,
 }
@@ -22,13 +24,14 @@ impl Room {
             () if spare < margins.headroom => Level::Tight,
             () => Level::Ample,
         };
-        Self { level, spare, headroom: margins.headroom, is_critical: available < margins.reserve / 4 * 3 }
+        let for_entries = available.saturating_sub(margins.reserve + margins.headroom / 2);
+        Self { level, spare, headroom: margins.headroom, for_entries, is_critical: available < margins.reserve / 4 * 3 }
     }
 }
 
 impl Default for Room {
     fn default() -> Self {
-        Self { level: Level::Ample, spare: u64::MAX, headroom: 0, is_critical: false }
+        Self { level: Level::Ample, spare: u64::MAX, headroom: 0, for_entries: u64::MAX, is_critical: false }
     }
 }
 

@@ -227,6 +227,7 @@ async fn run(setup: Setup) -> Started {
         work,
         recent_results: Arc::clone(&applier.recent),
         stall_limit: node.config.stall_limit(),
+        adds_data: node.data_classifier(),
     });
     let threads =
         spawn_threads(node.id(), &events, &node.view, (disk, Arc::clone(&disk_queue)), (applier, applying), consensus);

@@ -29,7 +29,7 @@ use lease_word::LeaseWord;
 use log::SharedLog;
 pub(crate) use maintenance::Maintenance;
 use promotions::Promotions;
-use space::Space;
+pub(crate) use space::Space;
 pub(crate) use stall::Stall;
 
 /// The current term and leader, as seen by one node.

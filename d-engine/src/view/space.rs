@@ -4,12 +4,13 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use d_engine_core::LogId;
 use d_engine_raft::NodeId;
 
 use crate::host::room::{Level, Room};
 use crate::util::sync::lock;
 
-/// A leader repeats its offer of a snapshot well within this time.
+/// A leader repeats its offer of a snapshot, or a deferred entry, well within this time.
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
@@ -25,6 +26,10 @@ struct State {
     /// The other voters that are short of space, if this node leads and has no quorum without them.
     needed_voters: Vec<NodeId>,
     refused: Option<RefusedSnapshot>,
+    /// The index of the latest entry for which this follower had no room, and when it arrived.
+    deferred: Option<(u64, Instant)>,
+    /// A leader's term, and an index that it cannot commit without this follower.
+    needed_for: LogId,
 }
 
 /// The latest offer of a snapshot, for which there was no room.
@@ -57,6 +62,25 @@ impl Space {
         let state = lock(&self.state);
         let refused = state.refused.as_ref().filter(|it| it.index > applied && it.at.elapsed() < REFUSAL_LIFETIME);
         refused.map(|refused| refused.why.clone())
+    }
+
+    pub(crate) fn note_deferred_entry(&self, index: u64) {
+        lock(&self.state).deferred = Some((index, Instant::now()));
+    }
+
+    /// The index of an entry that this follower has recently had no room for.
+    pub(crate) fn deferred_entry(&self) -> Option<u64> {
+        lock(&self.state).deferred.filter(|(_, at)| at.elapsed() < REFUSAL_LIFETIME).map(|(index, _)| index)
+    }
+
+    pub(crate) fn set_needed_for(&self, entry: LogId) {
+        lock(&self.state).needed_for = entry;
+    }
+
+    /// Whether the leader of `term`, whose commit index is `commit`, is waiting for this follower.
+    pub(crate) fn is_needed(&self, term: u64, commit: u64) -> bool {
+        let entry = lock(&self.state).needed_for;
+        entry.term == term && commit < entry.index
     }
 
     /// Whether a leader must reject writes that add data.

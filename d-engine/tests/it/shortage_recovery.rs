@@ -5,17 +5,21 @@
 use std::fs::File;
 use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine::access::AccessToken;
 use d_engine::cluster::FailureKind;
 use d_engine::config::Engine;
-use d_engine::{ClientError, Delete, Node, NodeBuilder, NodeConfig, Put, Txn};
+use d_engine::{ClientError, Delete, LocalRouter, Node, NodeBuilder, NodeConfig, Put, Txn};
 use d_engine_test_suite::{FileSystem, LoopDisk};
 use tokio::time::{Instant, sleep};
 
-use crate::support::{WITHIN, builder, eventually, ready};
+use crate::support::{
+    WITHIN, builder, digests_are_equal, eventually, founder_in_process, make_leader, ready, shut_down, stable_leader,
+    until,
+};
 
 const MIB: usize = 1 << 20;
 const CASES: u64 = 20;
@@ -141,12 +145,95 @@ async fn restoring_the_access_settings_does_not_copy_deleted_values_onto_a_short
     node.shutdown().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_with_a_smaller_disk_recovers() {
+    recover_follower(builder).await;
+    if runs_all() {
+        recover_follower(|config| builder(config).backend::<d_engine_redb::Redb>()).await;
+        recover_follower(|config| builder(config.engine(Engine::Sled))).await;
+        if cfg!(feature = "rocksdb") {
+            recover_follower(|config| builder(config.engine(Engine::Rocksdb))).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_short_follower_accepts_its_backlog_once_the_quorum_needs_it() {
+    let Some(disk) = disk() else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let [leader, other, follower] = cluster(dir.path(), &disk, builder).await;
+    fill(&disk, &follower, reserve_bytes(&disk), 20).await;
+    // More than a follower accepts without room.
+    for _ in 0..12 {
+        eventually(|| leader.put("old", vec![7; MIB / 2])).await;
+    }
+    other.shutdown().await.unwrap();
+    eventually(|| leader.delete("old")).await;
+    assert!(eventually(|| follower.get("old")).await.value.is_none());
+    shut_down([follower, leader]).await;
+}
+
+/// Writes more than one follower's disk can hold, and deletes it again.
+async fn recover_follower(backend: fn(NodeConfig) -> NodeBuilder) {
+    let Some(disk) = disk() else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = cluster(dir.path(), &disk, backend).await;
+    let [leader, _, follower] = &nodes;
+    // On a disk of this size, the margin is about twice the reserve.
+    let reserve = reserve_bytes(&disk);
+    let capacity = 2 * reserve + 40 * MIB as u64;
+    let filler = File::create(disk.dir().with_file_name("filler")).unwrap();
+    let space = rustix::fs::fstatvfs(&filler).unwrap();
+    let excess = space.f_bavail * space.f_frsize + reserve - capacity;
+    rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, excess).unwrap();
+
+    let mut value = vec![0; MIB / 2];
+    fastrand::Rng::with_seed(1).fill(&mut value);
+    let value = Bytes::from(value);
+    eventually(|| leader.keep_history(Some(Duration::ZERO))).await;
+    eventually(|| leader.put("kept", value.clone())).await;
+    eventually(|| follower.get("kept")).await;
+    for number in 0..capacity / value.len() as u64 + 16 {
+        eventually(|| leader.put(format!("old/{number}"), value.clone())).await;
+    }
+    until("the follower is short of space", || follower.report().failure_kind == Some(FailureKind::DiskFull)).await;
+    assert!(follower.get_local("kept").await.unwrap().value.unwrap() == value);
+
+    let revision = eventually(|| leader.delete_range(Delete::prefix("old/"))).await.revision;
+    eventually(|| leader.compact(revision)).await;
+    eventually(|| leader.put("new", "value")).await;
+    let index = leader.status().applied;
+    until("the follower has caught up", || follower.status().applied >= index).await;
+    until("the follower has room", || follower.report().failure_kind.is_none()).await;
+    digests_are_equal(&nodes).await;
+    shut_down(nodes).await;
+}
+
+/// Starts a leader and a follower in `dir`, and a second follower on `disk`.
+async fn cluster(dir: &Path, disk: &LoopDisk, backend: fn(NodeConfig) -> NodeBuilder) -> [Node; 3] {
+    let router = LocalRouter::new();
+    let config = |id: u64, dir: &Path| stable_leader(founder_in_process(id, dir));
+    let nodes = [
+        builder(config(1, &dir.join("1"))).in_process(&router).start().await.unwrap(),
+        builder(config(2, &dir.join("2"))).in_process(&router).start().await.unwrap(),
+        backend(config(3, disk.dir())).in_process(&router).start().await.unwrap(),
+    ];
+    for node in &nodes {
+        node.wait_ready(WITHIN).await.unwrap();
+    }
+    make_leader(&nodes[0], 1).await;
+    nodes
+}
+
 async fn recover_from_all(sample: u64, backend: fn(NodeConfig) -> NodeBuilder) {
-    let runs_all = std::env::var("SHORTAGES").is_ok_and(|cases| cases == "all");
-    for number in (0..CASES).filter(|number| runs_all || *number == sample) {
+    for number in (0..CASES).filter(|number| runs_all() || *number == sample) {
         let Some(disk) = disk() else { return };
         recover(&disk, backend, number).await;
     }
+}
+
+fn runs_all() -> bool {
+    std::env::var("SHORTAGES").is_ok_and(|cases| cases == "all")
 }
 
 fn disk() -> Option<LoopDisk> {

@@ -84,6 +84,14 @@ impl NodeCore {
         )))
     }
 
+    /// Returns a function that recognises the commands that add data. Those of a custom state machine never count.
+    pub(crate) fn data_classifier(&self) -> fn(&Bytes) -> bool {
+        if !self.is_known_to_speak_key_value() {
+            return |_| false;
+        }
+        |command| KvRequest::decode_bytes(command.clone()).is_ok_and(|request| adds_data(&request))
+    }
+
     /// Whether the log keeps growing into the last free space. Once that is gone, not even a range delete can be appended.
     fn is_log_using_up_margin(&self) -> bool {
         self.view.space.room().is_critical && self.applied() >= self.snapshots.newest_index() + SHORT_ENTRIES_MIN

@@ -82,7 +82,10 @@ impl Gauge {
         let others = mounted.filter_map(|path| Volume::of(path));
         let others =
             others.map(|volume| Room::within(Margins::on(volume, self.is_data_on_disk), volume.free, was_short));
-        self.room = others.chain([own]).min_by_key(|room| (room.level, room.spare, !room.is_critical)).unwrap_or(own);
+        self.room = others
+            .chain([own])
+            .min_by_key(|room| (room.level, room.spare, room.for_entries, !room.is_critical))
+            .unwrap_or(own);
         if is_blocked || self.room.level != Level::Short && held < margins.reserve && !self.reserve(margins.reserve) {
             (self.room.level, self.room.spare) = (Level::Short, 0);
         }

@@ -1,17 +1,24 @@
 //! Finds the voters that are short of space, and that the leader needs for its quorum.
 //!
-//! The leader then rejects writes that add data, so that these voters keep room for the deletes.
+//! The leader then rejects writes that add data, so that these voters keep room for the deletes. Such a voter in turn accepts the
+//! entries that it has deferred, because the deletes follow them in the log.
 
 use std::time::Duration;
 
 use d_engine_api::FailureKind;
-use d_engine_raft::{NodeId, has_quorum};
+use d_engine_core::LogId;
+use d_engine_raft::{NodeId, Status, has_quorum};
+use tokio::time::Instant;
 
+use crate::node_core::NodeCore;
 use crate::node_core::tasks::Rounds;
 
 const INTERVAL: Duration = Duration::from_millis(250);
+/// How long a follower waits for the others to commit an entry that it has deferred.
+const PATIENCE: Duration = Duration::from_secs(1);
 
 pub(crate) async fn watch(rounds: Rounds) {
+    let mut stuck = None;
     while let Some(node) = rounds.after(INTERVAL).await {
         let status = node.view.status();
         let responds = |silent_for: Option<Duration>| silent_for.is_some_and(|time| time <= node.silence_max());
@@ -22,5 +29,36 @@ pub(crate) async fn watch(rounds: Rounds) {
             voters.map(|peer| peer.node).partition(|voter| failure_of(*voter) == Some(Some(FailureKind::DiskFull)));
         short.retain(|_| !has_quorum(&status.membership, |voter| voter == status.node || others.contains(&voter)));
         node.view.space.set_needed_voters(short);
+        stuck = review_deferral(&node, &status, stuck).await;
     }
+}
+
+/// A leader that has uncommitted entries, and whose commit index does not advance.
+struct StuckLeader {
+    term: u64,
+    commit: u64,
+    since: Instant,
+}
+
+/// Lets this follower's deferred entries pass if the leader cannot commit without it.
+async fn review_deferral(node: &NodeCore, status: &Status, earlier: Option<StuckLeader>) -> Option<StuckLeader> {
+    let deferred = node.view.space.deferred_entry()?;
+    let leader = status.leader.filter(|leader| *leader != status.node)?;
+    // Messages show neither the end of the leader's log nor its latest membership, in which this node may have become a voter.
+    let report = node.fetch_report(leader).await;
+    if report.as_ref().is_some_and(|it| it.status.members.iter().any(|it| it.node == status.node && it.is_learner())) {
+        return None;
+    }
+    let (commit, last) = report.map_or((status.cluster_commit, deferred), |it| (it.status.commit, it.status.last));
+    if commit >= last {
+        return None;
+    }
+    let term = status.term;
+    let since = earlier.filter(|it| it.term == term && it.commit == commit).map_or_else(Instant::now, |it| it.since);
+    // A backlog of committed entries may fill the disk, so another voter's slow fsync must not release it.
+    let patience = if deferred <= commit { node.config.stall_limit() } else { PATIENCE };
+    if since.elapsed() >= patience {
+        node.view.space.set_needed_for(LogId::new(term, last));
+    }
+    Some(StuckLeader { term, commit, since })
 }
