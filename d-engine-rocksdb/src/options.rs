@@ -183,9 +183,10 @@ mod tests {
         let mut options = data(1 << 20, given).unwrap();
         options.create_if_missing(true);
         let db = DB::open(&options, dir.path().join("db")).unwrap();
-        // Overlapping files must be rewritten, whereas a single one may be moved.
+        // Overlapping files must be rewritten, whereas files with a single key may be moved.
         for _ in 0..2 {
             db.put("key", &value).unwrap();
+            db.put("other", "").unwrap();
             db.flush().unwrap();
         }
         let flushed = db.live_files().unwrap()[0].size;
