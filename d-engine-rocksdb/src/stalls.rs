@@ -49,6 +49,10 @@ pub(crate) struct Stalls {
 }
 
 impl Stalls {
+    pub(crate) fn are_lifted(&self) -> bool {
+        *lock(&self.are_lifted)
+    }
+
     /// Lifts the limits, or restores them to `usual`.
     pub(crate) fn set_lifted(&self, db: &DB, usual: StallLimits, must_lift: bool) {
         let mut are_lifted = lock(&self.are_lifted);

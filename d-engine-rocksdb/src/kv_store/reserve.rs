@@ -50,10 +50,13 @@ impl RocksKvStore {
         let db = generation.db();
         let ample = self.write_buffer_bytes.saturating_mul(2).saturating_add(AMPLE_BYTES + bytes);
         let is_ample = self.directory.check_free("writing", ample).is_ok();
-        let files = if is_ample { None } else { Some(self.property(db, &num_files_at_level(0))?) };
-        let must_lift = files.is_some_and(|files| self.stall_limits.are_near(files));
-        generation.stalls.set_lifted(db, self.stall_limits, must_lift);
-        Ok(files)
+        if is_ample && !generation.stalls.are_lifted() {
+            return Ok(None);
+        }
+        // Lifted limits return only once level 0 has shrunk, because its compaction may still not fit.
+        let files = self.property(db, &num_files_at_level(0))?;
+        generation.stalls.set_lifted(db, self.stall_limits, self.stall_limits.are_near(files));
+        Ok((!is_ample).then_some(files))
     }
 
     /// Returns `NoSpace` unless the disk has room for the memtables and `bytes` more.

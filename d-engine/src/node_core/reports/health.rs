@@ -13,7 +13,10 @@ impl NodeCore {
         let (mut status, kind) = self.status_and_kind();
         let catching_up = self.catching_up().or(before);
         // Equal disks run short together, and a load balancer must still route the reads, and the deletes that make room.
-        status.failure.take_if(|failure| self.space_shortage().as_ref() == Some(failure));
+        // That does not apply to a follower that has no room for entries which the others have committed.
+        let lacks_committed = |index: u64| status.last < index && index <= self.view.status().cluster_commit;
+        let is_left_behind = self.view.space.deferred_entry().is_some_and(lacks_committed);
+        status.failure.take_if(|failure| !is_left_behind && self.space_shortage().as_ref() == Some(failure));
         let status = status.into_public(kind);
         // A node that ends takes no more calls, while its status stays as it was.
         if !self.events.takes_calls() && status.failure.is_none() {

@@ -25,8 +25,9 @@ pub(crate) async fn watch(rounds: Rounds) {
         let voters =
             status.peers.iter().filter(|peer| status.membership.is_voter(peer.node) && responds(peer.silent_for));
         let failure_of = |voter: NodeId| node.members.with(voter, |known| known.recent().map(|it| it.failure_kind));
-        let (mut short, others): (Vec<_>, _) =
+        let (mut short, mut others): (Vec<_>, _) =
             voters.map(|peer| peer.node).partition(|voter| failure_of(*voter) == Some(Some(FailureKind::DiskFull)));
+        others.retain(|voter| status.peers.iter().any(|peer| peer.node == *voter && node.is_active(peer)));
         short.retain(|_| !has_quorum(&status.membership, |voter| voter == status.node || others.contains(&voter)));
         node.view.space.set_needed_voters(short);
         stuck = review_deferral(&node, &status, stuck).await;
@@ -37,6 +38,7 @@ pub(crate) async fn watch(rounds: Rounds) {
 struct StuckLeader {
     term: u64,
     commit: u64,
+    last: u64,
     since: Instant,
 }
 
@@ -49,7 +51,9 @@ async fn review_deferral(node: &NodeCore, status: &Status, earlier: Option<Stuck
     if report.as_ref().is_some_and(|it| it.status.members.iter().any(|it| it.node == status.node && it.is_learner())) {
         return None;
     }
-    let (commit, last) = report.map_or((status.cluster_commit, deferred), |it| (it.status.commit, it.status.last));
+    // Without a report, an earlier one still shows that the leader has more entries.
+    let known_last = earlier.as_ref().filter(|it| it.term == status.term).map_or(deferred, |it| it.last);
+    let (commit, last) = report.map_or((status.cluster_commit, known_last), |it| (it.status.commit, it.status.last));
     if commit >= last {
         return None;
     }
@@ -60,5 +64,5 @@ async fn review_deferral(node: &NodeCore, status: &Status, earlier: Option<Stuck
     if since.elapsed() >= patience {
         node.view.space.set_needed_for(LogId::new(term, last));
     }
-    Some(StuckLeader { term, commit, since })
+    Some(StuckLeader { term, commit, last, since })
 }
