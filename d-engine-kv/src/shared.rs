@@ -41,7 +41,7 @@ impl Shared {
         let (mut answer, last_applied) = self.reads.in_view(query, |view, book| match query {
             KvQuery::App { app, query } => app::answer(view, book.revision, handler, app, Some(query)),
             KvQuery::AppStatus { app } => app::answer(view, book.revision, handler, app, None),
-            _ => answer(view, book, query, &self.reads.paging),
+            _ => answer(view, book, query, &self.reads.paging, self.history_layout),
         })?;
         if let KvAnswer::Lease { lease: Some(lease), .. } = &mut answer
             && let Some(remaining_ms) = lock(&self.lease_clock).remaining_ms(lease.id)

@@ -14,6 +14,7 @@ use d_engine_core::{Direction, Error, KvReject, KvView, Result};
 use crate::format::layout::{Bookkeeping, Place, StoreRange, revision_key, version_key, version_stem, with_store_key};
 use crate::format::record::Record;
 use crate::format::revision_list::RevisionList;
+use crate::history::recording::HistoryLayout;
 use crate::tables::Settings;
 
 /// Checks that a revision other than the current one can be read.
@@ -25,14 +26,22 @@ pub(crate) fn check(revision: u64, book: &Bookkeeping, settings: &Settings) -> R
     if revision < first_revision { Err(KvReject::Compacted { revision, first_revision }) } else { Ok(()) }
 }
 
-/// Returns the record that a user's key had at `revision`.
-pub(crate) fn record_at(view: &dyn KvView, key: &[u8], revision: u64) -> Result<Option<Record>> {
-    // The order matters if the store is written meanwhile: the history of a record is complete once the record is visible.
-    let current = with_store_key(key, |key| view.get(key))?.map(Record::decode).transpose()?;
-    if current.as_ref().is_some_and(|record| record.mod_revision <= revision) {
-        return Ok(current);
+/// Returns the record that a user's key had at `revision`. The store may be written meanwhile.
+///
+/// `layout` only decides which lookup comes first.
+pub(crate) fn record_at(view: &dyn KvView, key: &[u8], revision: u64, layout: HistoryLayout) -> Result<Option<Record>> {
+    // Read first, because the history of a record is complete once the record is visible.
+    let mut later = with_store_key(key, |key| view.get(key))?.map(Record::decode).transpose()?;
+    // Most keys have changed at most once since the revision, and a lookup costs less than a scan.
+    if layout == HistoryLayout::ByRevision
+        && let Some(current) = later.as_ref().filter(|it| (it.create_revision..it.mod_revision).contains(&revision))
+    {
+        later = decode(predecessor(view, key, current.mod_revision)?)?;
     }
-    let later = replaced_after(view, &version_stem(key), revision)?.map_or(Ok(current), decode)?;
+    if later.as_ref().is_some_and(|record| record.mod_revision <= revision) {
+        return Ok(later);
+    }
+    let later = replaced_after(view, &version_stem(key), revision)?.map_or(Ok(later), decode)?;
     later.filter(|later| later.create_revision <= revision).map(|later| rewind(view, key, later, revision)).transpose()
 }
 
@@ -48,7 +57,7 @@ pub(crate) fn rewind(view: &dyn KvView, key: &[u8], mut record: Record, revision
 pub(crate) fn predecessor(view: &dyn KvView, key: &[u8], revision: u64) -> Result<Bytes> {
     let record = match inline(view, key, revision)? {
         Some(record) => record,
-        // Installing a snapshot stores all records by key, and a watch reads without a view.
+        // The chain ends here, or a snapshot has been installed, which stores all records by key.
         None => by_key(view, key, revision)?.ok_or_else(missing)?,
     };
     // A damaged record must not make the chain endless.

@@ -14,6 +14,7 @@ use crate::history::changed_keys::Waiting;
 use crate::history::holds::Holds;
 use crate::history::past;
 use crate::history::past_range::{Counts, Past};
+use crate::history::recording::HistoryLayout;
 use crate::history::replicated::KeptHistory;
 use crate::leases::table::Lease;
 use crate::store::scan::Scan;
@@ -60,10 +61,16 @@ impl Paging {
 }
 
 /// Answers `query`, which is not about one key, from `view`, to which `book` belongs.
-pub(crate) fn answer(view: &dyn KvView, book: &Bookkeeping, query: &KvQuery, paging: &Paging) -> Result<KvAnswer> {
+pub(crate) fn answer(
+    view: &dyn KvView,
+    book: &Bookkeeping,
+    query: &KvQuery,
+    paging: &Paging,
+    layout: HistoryLayout,
+) -> Result<KvAnswer> {
     let revision = book.revision;
     match query {
-        KvQuery::Range(range) => read_range(view, book, range, paging),
+        KvQuery::Range(range) => read_range(view, book, range, paging, layout),
         KvQuery::History => {
             let history = Settings::load(view)?.history;
             Ok(KvAnswer::History {
@@ -86,7 +93,13 @@ pub(crate) fn answer(view: &dyn KvView, book: &Bookkeeping, query: &KvQuery, pag
     }
 }
 
-fn read_range(view: &dyn KvView, book: &Bookkeeping, range: &KvRange, paging: &Paging) -> Result<KvAnswer> {
+fn read_range(
+    view: &dyn KvView,
+    book: &Bookkeeping,
+    range: &KvRange,
+    paging: &Paging,
+    layout: HistoryLayout,
+) -> Result<KvAnswer> {
     let revision = if range.revision == 0 { book.revision } else { range.revision };
     let (mut page, keys, direction) = (Page::new(range), StoreRange::of(range), direction(range));
     let past = Past { view, revision, current: book.revision, waiting: &paging.waiting };
@@ -113,7 +126,7 @@ fn read_range(view: &dyn KvView, book: &Bookkeeping, range: &KvRange, paging: &P
             Err(reject) => return Ok(KvAnswer::Rejected(reject)),
         }
         if let Some(key) = range.span.single_key().filter(|_| range.after.is_none() && !page.count_only) {
-            if let Some(record) = past::record_at(view, key, revision)? {
+            if let Some(record) = past::record_at(view, key, revision, layout)? {
                 page.take(key.clone(), record);
             }
         } else if !page.count_only {

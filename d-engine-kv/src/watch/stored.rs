@@ -12,6 +12,7 @@ use crate::format::revision_list::RevisionList;
 use crate::history::change::Change;
 use crate::history::holds::Holds;
 use crate::history::past::{record_at, replaced_at, revision_of};
+use crate::history::recording::HistoryLayout;
 use crate::store::scan::{Present, Scan};
 use crate::tables::Settings;
 
@@ -113,7 +114,8 @@ impl Reading<'_> {
 
     fn change(&mut self, key: &[u8], revision: u64, prev: Bytes) -> Result<Change> {
         let prev = Some(prev).filter(|prev| !prev.is_empty());
-        let record = record_at(self.view, key, revision)?.map(Record::into_bytes);
+        // A key that has changed again is probably busy, so the scan comes first in either layout.
+        let record = record_at(self.view, key, revision, HistoryLayout::ByKey)?.map(Record::into_bytes);
         self.bytes += [&record, &prev].into_iter().flatten().map(Bytes::len).sum::<usize>();
         Ok(Change { revision, key: store_key(key), record, prev })
     }
