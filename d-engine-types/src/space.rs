@@ -35,7 +35,7 @@ pub enum Need {
         /// What the store keeps free for its ordinary writes, which continue meanwhile. It counts towards the floor.
         kept_free: u64,
     },
-    /// An addition to a temporary file. It frees nothing, so it leaves both margins.
+    /// An addition to a file that the node can do without. It frees nothing, so it leaves both margins.
     Scratch {
         /// The size of the addition.
         bytes: u64,

@@ -205,7 +205,8 @@ impl Applier {
             guard.end(&state, self.snapshots.last_command().index);
         }
         // A custom state machine may write by path, and so into a directory that has taken the place of the node's.
-        let flush = || if self.snapshots.store.check_place().is_ok() { self.machine.flush() } else { Ok(()) };
+        let store = &self.snapshots.store;
+        let flush = || if store.check_place().is_ok() { store.flush_at_shutdown(&*self.machine) } else { Ok(()) };
         if (self.failed.is_none() || self.gave_up)
             && let Err(error) = flush().and_then(|()| self.machine.stop())
         {

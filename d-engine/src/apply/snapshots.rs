@@ -407,9 +407,11 @@ impl Snapshots {
         let job = self.job();
         self.on_thread(Some(at), move || {
             let is_hashed = view.hashes_whole_file();
-            let sum = store.with_room(job, || store.build(machine.is_key_value(), |dir| view.write(dir)))?;
+            let sum = store.with_room(job, || {
+                flush_data_on_disk(&*machine);
+                store.build(machine.is_key_value(), |dir| view.write(dir))
+            })?;
             store.keep_built(at, configuration_of(&label)?, sum, is_hashed.then_some(sum))?;
-            flush_data_on_disk(&*machine);
             Ok(())
         })
     }
@@ -443,12 +445,12 @@ impl Snapshots {
     /// Writes the current state on this thread. No entries are applied meanwhile.
     fn write_now(&self, label: Label) -> Result<(), Error> {
         let sum = self.store.with_room(self.job(), || {
+            flush_data_on_disk(&*self.machine);
             self.store.build(self.machine.is_key_value(), |dir| {
                 self.runtime.block_on(generate_snapshot(&*self.machine, dir, label.at))
             })
         })?;
         self.store.keep_built(label.at, configuration_of(&label)?, sum, None)?;
-        flush_data_on_disk(&*self.machine);
         Ok(())
     }
 
@@ -552,12 +554,12 @@ impl Snapshots {
 }
 
 /// Flushes a key-value store that keeps its data on disk, which is cheap. If a crash left it behind the purged log, the next start would
-/// need the time and the space to restore all of it from the snapshot.
+/// need the time and the space to restore all of it from the snapshot. The flush comes first, because the snapshot may leave no room for it.
 fn flush_data_on_disk(machine: &dyn StateMachine) {
     if machine.key_value_counts().is_some_and(|counts| counts.memory_bytes.is_none())
         && let Err(error) = machine.release_space()
     {
-        tracing::warn!(%error, "failed to flush the key-value store after a snapshot");
+        tracing::warn!(%error, "failed to flush the key-value store for a snapshot");
     }
 }
 

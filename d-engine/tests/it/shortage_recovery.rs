@@ -5,7 +5,8 @@
 use std::fs::File;
 use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use d_engine::{ClientError, Delete, LocalRouter, Node, NodeBuilder, NodeConfig, 
 use d_engine_test_suite::{FileSystem, LoopDisk};
 use tokio::time::{Instant, sleep};
 
+use crate::support::hooked::{HookedStore, StoreHooks};
 use crate::support::{
     WITHIN, builder, digests_are_equal, eventually, founder_in_process, make_leader, ready, shut_down, stable_leader,
     until,
@@ -116,7 +118,7 @@ async fn restoring_the_access_settings_does_not_copy_deleted_values_onto_a_short
     let node = start().await;
     node.keep_history(Some(Duration::ZERO)).await.unwrap();
     for key in keys() {
-        node.put(key, vec![7; 1_000_000]).await.unwrap();
+        eventually(|| node.put(key.clone(), vec![7; 1_000_000])).await;
     }
     node.shutdown().await.unwrap();
     let store = dir.path().join("kv");
@@ -171,6 +173,51 @@ async fn a_short_follower_accepts_its_backlog_once_the_quorum_needs_it() {
     eventually(|| leader.delete("old")).await;
     assert!(eventually(|| follower.get("old")).await.value.is_none());
     shut_down([follower, leader]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shutdown_does_not_fill_the_margin_with_a_copy_of_the_state() {
+    let Some(disk) = disk() else { return };
+    let start = || ready(builder(NodeConfig::for_dir(disk.dir())));
+    let node = start().await;
+    for number in 0..16 {
+        eventually(|| node.put(format!("key/{number}"), vec![7; MIB / 2])).await;
+    }
+    fill(&disk, &node, reserve_bytes(&disk), 4).await;
+    node.shutdown().await.unwrap();
+    assert!(disk.dir().join("kv/checkpoint").metadata().map_or(0, |file| file.len()) < MIB as u64);
+
+    let node = start().await;
+    assert!(node.get("key/15").await.unwrap().value.is_some());
+    node.shutdown().await.unwrap();
+}
+
+/// Records how many snapshots exist, complete or not, when the store is first flushed.
+struct FirstFlush {
+    snapshots: PathBuf,
+    found: Arc<OnceLock<usize>>,
+}
+
+impl StoreHooks for FirstFlush {
+    fn before_flush(&self) -> Result<(), d_engine::Error> {
+        let entries = std::fs::read_dir(&self.snapshots).into_iter().flatten().flatten();
+        self.found.get_or_init(|| entries.filter(|entry| entry.path().is_dir()).count());
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_on_disk_is_flushed_before_a_snapshot_takes_the_room() {
+    let dir = tempfile::tempdir().unwrap();
+    let found = Arc::new(OnceLock::new());
+    let hooks = FirstFlush { snapshots: dir.path().join("snapshots"), found: Arc::clone(&found) };
+    let machine = d_engine::KvStateMachine::new(HookedStore::new(d_engine::mem::MemKvStore::new(), hooks)).unwrap();
+    let node = ready(builder(NodeConfig::for_dir(dir.path())).state_machine(Arc::new(machine))).await;
+    node.put("key", "value").await.unwrap();
+    assert_eq!(found.get(), None);
+    node.snapshot().await.unwrap();
+    assert_eq!(found.get(), Some(&0));
+    node.shutdown().await.unwrap();
 }
 
 /// Writes more than one follower's disk can hold, and deletes it again.
@@ -336,7 +383,8 @@ async fn fill(disk: &LoopDisk, node: &Node, reserve: u64, deficit_mib: usize) {
     while short_polls < 15 {
         assert!(Instant::now() < deadline, "the node does not become short of space");
         if node.report().failure_kind == Some(FailureKind::DiskFull) {
-            short_polls += 1;
+            // A snapshot in progress may yet end the shortage.
+            short_polls = if disk.dir().join("snapshots/building").exists() { 0 } else { short_polls + 1 };
         } else {
             short_polls = 0;
             let free = rustix::fs::fstatvfs(&filler).unwrap().f_bavail * space.f_frsize;

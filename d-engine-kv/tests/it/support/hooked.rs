@@ -35,6 +35,10 @@ pub(crate) trait StoreHooks: Send + Sync + 'static {
         Ok(())
     }
 
+    fn before_flush(&self) -> Result<()> {
+        Ok(())
+    }
+
     fn replace_all(&self, inner: &dyn KvStore, sorted: &mut SortedPairs<'_>) -> Result<()> {
         inner.replace_all(sorted)
     }
@@ -86,6 +90,7 @@ impl<H: StoreHooks> KvStore for HookedStore<H> {
     }
 
     fn flush(&self) -> Result<()> {
+        self.hooks.before_flush()?;
         self.inner.flush()
     }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Instant;
 
-use d_engine_core::space::Volume;
+use d_engine_core::space::{LARGE_JOB_BYTES, Need, Volume};
 use d_engine_core::{KeyValueCounts, Result, StateMachine, platform};
 
 use super::{DATA, INSTALLING, RECEIVING, SnapshotStore};
@@ -43,6 +43,19 @@ impl SnapshotStore {
             None => machine.release_space(),
             Some(counts) => self.with_room(Job::Flush(Size::of_state(&counts, false)), || machine.release_space()),
         }
+    }
+
+    /// Flushes `machine` at shutdown. For a store in memory, that writes a copy of the state which only speeds up the next start, so it
+    /// must leave the margins free.
+    pub(crate) fn flush_at_shutdown(&self, machine: &dyn StateMachine) -> Result<()> {
+        let in_memory = machine.key_value_counts().filter(|counts| counts.memory_bytes.is_some());
+        if let Some((counts, dir)) = in_memory.zip(self.kv_dir()) {
+            let bytes = Size::of_state(&counts, false).expected.saturating_sub(size_on_disk(&dir));
+            if bytes >= LARGE_JOB_BYTES {
+                Need::Scratch { bytes, file_bytes: 0 }.check("saving the key-value store", Volume::of(&dir), &dir)?;
+            }
+        }
+        machine.flush()
     }
 
     /// Describes the installation of a snapshot in a state machine with these counts.
