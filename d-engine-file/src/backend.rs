@@ -32,6 +32,7 @@ impl Backend for Files {
     }
 
     fn open_data(dir: &Path, options: &BackendOptions) -> Result<FileKvStore> {
-        if options.is_data_outdated { FileKvStore::open_unloaded(dir) } else { FileKvStore::open(dir) }
+        let store = if options.is_data_outdated { FileKvStore::open_unloaded(dir) } else { FileKvStore::open(dir) };
+        store.map(FileKvStore::keeping_margins)
     }
 }

@@ -20,6 +20,7 @@ use bytes::Bytes;
 #[cfg(windows)]
 use d_engine_core::platform::open_file;
 use d_engine_core::snapshot::{SnapshotHeader, SnapshotReader, SnapshotWriter, Steady, SyncData};
+use d_engine_core::space::check_optional_copy;
 use d_engine_core::sync::lock;
 use d_engine_core::{
     Direction, Error, KeyRange, KvStore, KvView, Result, SHORT_VALUE_MAX, Scrubber, Severity, WriteBatch, compact_pair,
@@ -40,7 +41,7 @@ const SCRUB_STEP_BYTES: usize = 1 << 20;
 ///
 /// Reads and writes cost no I/O; `flush` and `replace_all` write the whole state, while reads, writes and views go on. They
 /// wait only while `replace_all_in_place` loads the new state. Data larger than memory needs another backend. Dropping the store
-/// flushes it, ignoring errors.
+/// flushes it, ignoring errors, unless it belongs to a node whose disk is nearly full.
 ///
 /// Clone-able through `Arc` only: one directory, one store.
 #[derive(Debug)]
@@ -51,6 +52,8 @@ pub struct FileKvStore {
     /// How many writes have changed the map since it was opened; counted within them.
     writes: AtomicU64,
     checkpoint: Mutex<Checkpoint>,
+    /// Whether dropping the store skips a flush that would use the margins of the disk.
+    keeps_margins: bool,
     _lock: Box<dyn VfsLock>,
 }
 
@@ -126,8 +129,21 @@ impl FileKvStore {
             map: SharedMap::new(map),
             writes: AtomicU64::new(0),
             checkpoint: Mutex::new(Checkpoint { disk, dir, held, holds: 0, poisoned: None }),
+            keeps_margins: false,
             _lock: lock,
         })
+    }
+
+    /// For the store of a node, whose log has whatever the checkpoint lacks.
+    pub(crate) fn keeping_margins(mut self) -> Self {
+        self.keeps_margins = true;
+        self
+    }
+
+    fn would_flush_into_margins(&self) -> bool {
+        let dir = &self.checkpoint().dir;
+        let old_bytes = dir.join(CHECKPOINT).metadata().map_or(0, |file| file.len());
+        check_optional_copy(self.map.memory_bytes(), old_bytes, dir).is_err()
     }
 
     /// Verifies the checkpoint in `dir`, if there is one, without loading it or changing anything.
@@ -301,6 +317,9 @@ impl KvStore for FileKvStore {
 
 impl Drop for FileKvStore {
     fn drop(&mut self) {
+        if self.keeps_margins && self.would_flush_into_margins() {
+            return;
+        }
         // No caller is left to return an error to. The Raft log has what the file lacks.
         let _ = self.flush();
     }

@@ -127,6 +127,15 @@ impl Margins {
     }
 }
 
+/// Returns `NoSpace` if replacing a copy of the state in `dir`, which only speeds up the next start, would use the margins.
+pub fn check_optional_copy(new_bytes: u64, old_bytes: u64, dir: &Path) -> Result<()> {
+    let bytes = new_bytes.saturating_sub(old_bytes);
+    if bytes < LARGE_JOB_BYTES {
+        return Ok(());
+    }
+    Need::Scratch { bytes, file_bytes: 0 }.check("saving the key-value store", Volume::of(dir), dir)
+}
+
 /// Returns the error of work that waits until `needed` bytes are free on the volume of `dir`.
 pub fn refusal(doing: &str, needed: u64, dir: &Path) -> Error {
     let mib = needed.div_ceil(1 << 20);

@@ -117,7 +117,7 @@ impl Applier {
             decided: Vec::new(),
             terms: Vec::new(),
             recent: Arc::default(),
-            reclaim: Reclaim::new(snapshots.last_size(), storage.cache_bytes),
+            reclaim: Reclaim::new(&snapshots, storage.cache_bytes),
             snapshots,
             checks: None,
             promotions: Arc::default(),

@@ -41,10 +41,11 @@ struct Flags {
 }
 
 impl Reclaim {
-    /// `snapshot_bytes` is the size of the newest snapshot: the state may have shrunk just before the node stopped.
-    pub(super) fn new(snapshot_bytes: u64, cache_bytes: u64) -> Self {
+    /// Starts from the largest copy of the state on disk, because the state may have shrunk just before the node stopped.
+    pub(super) fn new(snapshots: &Snapshots, cache_bytes: u64) -> Self {
+        let peak = snapshots.last_size().max(snapshots.store.saved_copy_bytes(&*snapshots.machine));
         Self {
-            sizes: Sizes { peak: snapshot_bytes, ..Sizes::default() },
+            sizes: Sizes { peak, ..Sizes::default() },
             trimmer: CacheTrimmer::new(cache_bytes),
             releasing: None,
             flags: Arc::default(),

@@ -380,14 +380,17 @@ async fn fill(disk: &LoopDisk, node: &Node, reserve: u64, deficit_mib: usize) {
     let target = 2 * reserve - ((deficit_mib + 1) * MIB) as u64;
     let deadline = Instant::now() + WITHIN;
     let mut short_polls = 0;
+    let mut free = 0;
     while short_polls < 15 {
+        let earlier_free =
+            std::mem::replace(&mut free, rustix::fs::fstatvfs(&filler).unwrap().f_bavail * space.f_frsize);
         assert!(Instant::now() < deadline, "the node does not become short of space");
         if node.report().failure_kind == Some(FailureKind::DiskFull) {
-            // A snapshot in progress may yet end the shortage.
-            short_polls = if disk.dir().join("snapshots/building").exists() { 0 } else { short_polls + 1 };
+            // A flush, a snapshot or a purge in progress may yet end the shortage.
+            let is_busy = free.abs_diff(earlier_free) >= MIB as u64 || disk.dir().join("snapshots/building").exists();
+            short_polls = if is_busy { 0 } else { short_polls + 1 };
         } else {
             short_polls = 0;
-            let free = rustix::fs::fstatvfs(&filler).unwrap().f_bavail * space.f_frsize;
             let excess = (free + reserve_bytes(disk)).saturating_sub(target);
             let end = filler.metadata().unwrap().len();
             // This fails if there is no excess, or if the node has just taken it.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Instant;
 
-use d_engine_core::space::{LARGE_JOB_BYTES, Need, Volume};
+use d_engine_core::space::{Volume, check_optional_copy};
 use d_engine_core::{KeyValueCounts, Result, StateMachine, platform};
 
 use super::{DATA, INSTALLING, RECEIVING, SnapshotStore};
@@ -50,12 +50,15 @@ impl SnapshotStore {
     pub(crate) fn flush_at_shutdown(&self, machine: &dyn StateMachine) -> Result<()> {
         let in_memory = machine.key_value_counts().filter(|counts| counts.memory_bytes.is_some());
         if let Some((counts, dir)) = in_memory.zip(self.kv_dir()) {
-            let bytes = Size::of_state(&counts, false).expected.saturating_sub(size_on_disk(&dir));
-            if bytes >= LARGE_JOB_BYTES {
-                Need::Scratch { bytes, file_bytes: 0 }.check("saving the key-value store", Volume::of(&dir), &dir)?;
-            }
+            check_optional_copy(Size::of_state(&counts, false).expected, size_on_disk(&dir), &dir)?;
         }
         machine.flush()
+    }
+
+    /// The size of the copy on disk of a state that is kept in memory; 0 for any other state.
+    pub(crate) fn saved_copy_bytes(&self, machine: &dyn StateMachine) -> u64 {
+        let is_in_memory = machine.key_value_counts().is_some_and(|counts| counts.memory_bytes.is_some());
+        self.kv_dir().filter(|_| is_in_memory).map_or(0, |dir| size_on_disk(&dir))
     }
 
     /// Describes the installation of a snapshot in a state machine with these counts.
