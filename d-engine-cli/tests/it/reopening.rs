@@ -51,6 +51,8 @@ fn is_reopened(options: &[&str]) {
             run_with_input(&["put", key, "--timeout", "1", "--endpoints", &server.address], value).code == 0
         };
         eventually("the node serves", || put("before", b"kept"));
+        // sled labels its directory for the first large value. A fault at that point only pauses the node.
+        eventually("the node stores a large value", || put("large", &[b'v'; 10_000]));
 
         std::os::unix::fs::symlink(code.raw_os_error().to_string(), &fault).unwrap();
         let mut keys = 0..;

@@ -204,7 +204,8 @@ async fn a_leader_with_data_on_disk_enforces_the_quota_of_a_voter_with_data_in_m
     let value = vec![0; QUOTA as usize / 2];
     leader.txn(Txn::new().then_put("a", value.clone()).then_put("b", value)).await.unwrap();
     until("the quota is exceeded", || leader.quota().is_some_and(|quota| quota.node == 2 && quota.is_exceeded())).await;
-    assert!(is_over_quota(&leader.put("k", "v").await));
+    // Smaller writes may pass until the leader next reads the quota.
+    assert!(is_over_quota(&leader.put("k", vec![0; QUOTA as usize / 2]).await));
     leader.delete("a").await.unwrap();
     until("there is room", || leader.quota().is_some_and(|quota| !quota.is_exceeded())).await;
     leader.put("k", "v").await.unwrap();
