@@ -21,7 +21,7 @@ use crate::app::{self, Attached, Handler};
 use crate::apply::writer::Writer;
 use crate::format::cluster_label;
 use crate::format::layout::Bookkeeping;
-use crate::history::recording::HistoryLayout;
+use crate::history::past::HistoryLayout;
 use crate::leases::size::is_small;
 use crate::read::digest;
 use crate::read::reads::Reads;

@@ -7,7 +7,7 @@ use d_engine_core::sync::lock;
 use d_engine_core::{KvAnswer, KvQuery, LogId, Result};
 
 use crate::app::{self, Attached, Handler};
-use crate::history::recording::HistoryLayout;
+use crate::history::past::HistoryLayout;
 use crate::leases::clock::LeaseClock;
 use crate::read::query::answer;
 use crate::read::reads::Reads;

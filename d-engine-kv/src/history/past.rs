@@ -14,8 +14,16 @@ use d_engine_core::{Direction, Error, KvReject, KvView, Result};
 use crate::format::layout::{Bookkeeping, Place, StoreRange, revision_key, version_key, version_stem, with_store_key};
 use crate::format::record::Record;
 use crate::format::revision_list::RevisionList;
-use crate::history::recording::HistoryLayout;
 use crate::tables::Settings;
+
+/// Where a replica writes the records that changes replace. Readers handle any mixture.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HistoryLayout {
+    /// Under the key and the revision. On disk, that costs a random write, and another to remove it.
+    ByKey,
+    /// Inline in the list of the revision where possible, so that the history is appended, and removed from its front.
+    ByRevision,
+}
 
 /// Checks that a revision other than the current one can be read.
 pub(crate) fn check(revision: u64, book: &Bookkeeping, settings: &Settings) -> Result<(), KvReject> {

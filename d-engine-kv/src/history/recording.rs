@@ -9,21 +9,13 @@ use crate::format::revision_list::{CHANGE_OVERHEAD, Listed};
 use crate::format::stub::is_stub;
 use crate::history::change::Change;
 use crate::history::deferred::Deferred;
+use crate::history::past::HistoryLayout;
 use crate::tables::Tables;
 
 /// One in this many versions of a key is stored by key, which limits the lookups of a read at a past revision.
 const CHAIN_LEN_MAX: u64 = 8;
 /// The maximum size of a list with inline records, because looking up one of them reads the whole list.
 const INLINE_LIST_BYTES_MAX: usize = 16 << 10;
-
-/// Where a replica writes the records that changes replace. Readers handle any mixture.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum HistoryLayout {
-    /// Under the key and the revision. On disk, that costs a random write, and another to remove it.
-    ByKey,
-    /// Inline in the list of the revision where possible, so that the history is appended, and removed from its front.
-    ByRevision,
-}
 
 /// Adds the history of a chunk's changes to its batch, if history is on. That includes changes that the same chunk compacts, because
 /// a paginated read may hold an earlier revision.

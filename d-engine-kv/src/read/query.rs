@@ -12,9 +12,8 @@ use crate::format::layout::{ACCESS_KEY, Bookkeeping, Place, StoreRange, advertis
 use crate::format::record::Record;
 use crate::history::changed_keys::Waiting;
 use crate::history::holds::Holds;
-use crate::history::past;
+use crate::history::past::{self, HistoryLayout};
 use crate::history::past_range::{Counts, Past};
-use crate::history::recording::HistoryLayout;
 use crate::history::replicated::KeptHistory;
 use crate::leases::table::Lease;
 use crate::store::scan::Scan;

@@ -11,8 +11,7 @@ use crate::format::record::Record;
 use crate::format::revision_list::RevisionList;
 use crate::history::change::Change;
 use crate::history::holds::Holds;
-use crate::history::past::{record_at, replaced_at, revision_of};
-use crate::history::recording::HistoryLayout;
+use crate::history::past::{HistoryLayout, record_at, replaced_at, revision_of};
 use crate::store::scan::{Present, Scan};
 use crate::tables::Settings;
 
