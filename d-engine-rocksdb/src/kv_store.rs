@@ -18,10 +18,11 @@ use d_engine_core::{
     WriteBatch, WriteOp, checksum,
 };
 use rocksdb::properties::BACKGROUND_ERRORS;
-use rocksdb::{FlushOptions, Options, WriteOptions};
+use rocksdb::{Options, WriteOptions};
 
 use crate::directory::{Content, Directory, replace_file, sync_dir};
 use crate::error::{Failures, unchanged};
+use crate::flush::flush_memtables;
 use crate::generation::{self, Generation};
 use crate::multi_get::multi_get;
 use crate::options::{self, RocksKvOptions};
@@ -158,7 +159,7 @@ impl RocksKvStore {
         }
         self.adjust_stalls(&old, 0)?;
         // This reports any failure that has stopped RocksDB.
-        self.failures.accepted("flushing the memtables", old.db().flush_opt(&FlushOptions::default()))?;
+        flush_memtables(old.db(), &self.failures, "flushing the memtables")?;
         self.replace(&old, || old.link_next(self.directory.path(), &self.options.0))
     }
 
@@ -243,7 +244,7 @@ impl KvStore for RocksKvStore {
         let doing = "flushing the memtables";
         self.admit_flush(&generation, doing)?;
         self.directory.check_files(doing)?;
-        self.failures.accepted(doing, generation.db().flush_opt(&FlushOptions::default()))?;
+        flush_memtables(generation.db(), &self.failures, doing)?;
         generation.note_synced();
         Ok(())
     }

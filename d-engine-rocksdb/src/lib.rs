@@ -21,6 +21,7 @@ mod backend;
 mod crc32c;
 mod directory;
 mod error;
+mod flush;
 mod gaps;
 mod generation;
 mod kv_store;

@@ -5,6 +5,7 @@ use rocksdb::properties::BACKGROUND_ERRORS;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB, LiveFile};
 
 use crate::error::Failures;
+use crate::flush::{check_running, flush_memtables};
 
 const DOING: &str = "compacting the table files";
 /// The files are compacted if they exceed twice the live data by this much.
@@ -41,13 +42,14 @@ pub(crate) fn compact(
     for range in bounds(files).windows(2).take_while(|_| !must_stop()) {
         failures.check()?;
         check_fits(check_room, live_bytes)?;
+        check_running(db, failures, DOING)?;
         db.compact_range_opt(range[0].as_ref(), range[1].as_ref(), &options);
     }
     // RocksDB does not report a compaction that ran out of space, or that it skipped after another one did. The caller must retry.
     if !must_stop() && count_errors()?.is_some_and(|count| count > 0) && is_worthwhile(db, failures, live_bytes)? {
         // Any other failure has stopped RocksDB, and a flush reports it.
         check_fits(check_room, 0)?;
-        failures.accepted(DOING, db.flush())?;
+        flush_memtables(db, failures, DOING)?;
         return Err(Error::NoSpace { doing: DOING.to_owned() });
     }
     Ok(())

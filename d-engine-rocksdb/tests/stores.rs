@@ -421,15 +421,9 @@ fn data_wait_for_rocksdb_to_recover_from_a_disk_that_it_has_filled() {
     assert_eq!(store.get(&7u32.to_be_bytes()).unwrap().unwrap(), value(7), "reads go on");
 
     fs::remove_file(filler).unwrap();
-    let begun = std::time::Instant::now();
-    while let Err(error) = write(written).and_then(|()| store.flush()) {
-        assert!(matches!(error, Error::NoSpace { .. }), "{error}");
-        assert!(
-            begun.elapsed() < std::time::Duration::from_secs(60),
-            "there is space, and RocksDB does not go on: {error}"
-        );
-        std::thread::sleep(std::time::Duration::from_millis(100));
-    }
+    // RocksDB's recovery starts between these attempts, which must not displace its own flush.
+    until_there_is_room(|| store.flush());
+    write(written).unwrap();
     drop(store);
     let store = RocksKvStore::open(dir.path()).unwrap();
     for key in 0..=written {

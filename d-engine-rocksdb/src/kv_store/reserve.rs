@@ -2,12 +2,13 @@
 
 use d_engine_core::Result;
 use d_engine_core::space::Need;
+use rocksdb::DB;
 use rocksdb::properties::{
     CUR_SIZE_ACTIVE_MEM_TABLE, CUR_SIZE_ALL_MEM_TABLES, LIVE_SST_FILES_SIZE, PropName, num_files_at_level,
 };
-use rocksdb::{DB, FlushOptions};
 
 use super::RocksKvStore;
+use crate::flush::flush_memtables;
 use crate::generation::Generation;
 use crate::options::WRITE_BUFFER;
 
@@ -29,7 +30,7 @@ impl RocksKvStore {
             return self.check_room(db, doing, bytes);
         }
         if active >= WRITE_BUFFER as u64 && self.check_room(db, doing, 0).is_ok() {
-            self.failures.accepted(doing, db.flush_opt(&FlushOptions::default()))?;
+            flush_memtables(db, &self.failures, doing)?;
         }
         // This batch starts no flush, and it may be the deletion that makes room for one.
         self.directory.check_free(doing, bytes + FLUSH_MARGIN)
