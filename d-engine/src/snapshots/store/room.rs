@@ -39,26 +39,33 @@ pub(super) struct Budgets {
 impl SnapshotStore {
     /// Has `machine` rewrite its own files without the deleted data, if they fit.
     pub(crate) fn release_space_of(&self, machine: &dyn StateMachine) -> Result<()> {
-        match machine.key_value_counts().filter(|counts| counts.memory_bytes.is_some() && self.kv_dir().is_some()) {
+        match self.saved_copy(machine) {
             None => machine.release_space(),
-            Some(counts) => self.with_room(Job::Flush(Size::of_state(&counts, false)), || machine.release_space()),
+            Some((_, size)) => self.with_room(Job::Flush(size), || machine.release_space()),
         }
     }
 
     /// Flushes `machine` at shutdown. For a store in memory, that writes a copy of the state which only speeds up the next start, so it
-    /// must leave the margins free.
+    /// is skipped unless it leaves the margins free.
     pub(crate) fn flush_at_shutdown(&self, machine: &dyn StateMachine) -> Result<()> {
-        let in_memory = machine.key_value_counts().filter(|counts| counts.memory_bytes.is_some());
-        if let Some((counts, dir)) = in_memory.zip(self.kv_dir()) {
-            check_optional_copy(Size::of_state(&counts, false).expected, size_on_disk(&dir), &dir)?;
+        if let Some((dir, size)) = self.saved_copy(machine)
+            && let Err(error) = check_optional_copy(size.expected, size_on_disk(&dir), &dir)
+        {
+            tracing::info!(%error, "skipping the last flush; the next start restores the state from the log");
+            return Ok(());
         }
         machine.flush()
     }
 
     /// The size of the copy on disk of a state that is kept in memory; 0 for any other state.
     pub(crate) fn saved_copy_bytes(&self, machine: &dyn StateMachine) -> u64 {
-        let is_in_memory = machine.key_value_counts().is_some_and(|counts| counts.memory_bytes.is_some());
-        self.kv_dir().filter(|_| is_in_memory).map_or(0, |dir| size_on_disk(&dir))
+        self.saved_copy(machine).map_or(0, |(dir, _)| size_on_disk(&dir))
+    }
+
+    /// For a state that is kept in memory, returns the directory of its copy on disk and the size of a new copy.
+    fn saved_copy(&self, machine: &dyn StateMachine) -> Option<(PathBuf, Size)> {
+        let counts = machine.key_value_counts().filter(|counts| counts.memory_bytes.is_some())?;
+        Some((self.kv_dir()?, Size::of_state(&counts, false)))
     }
 
     /// Describes the installation of a snapshot in a state machine with these counts.
