@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use d_engine_api::PartNames;
-use d_engine_core::space::{Margins, Volume};
+use d_engine_core::directory::OpenDirectory;
 use d_engine_core::{EntryKind, Error, KEY_VALUE_MACHINE, LogId, LogStore, Result, StateMachine};
 use d_engine_raft::{NodeId, Restored};
 use tokio::runtime::Handle;
@@ -18,6 +18,7 @@ use crate::apply::last_applied::{apply_unanswered, with_term_from_log};
 use crate::apply::machine::built_in_behind_wrappers;
 use crate::damage::Stage;
 use crate::node_core::SHORT_COPY_BYTES;
+use crate::node_core::tasks::is_short_of_space;
 use crate::util::threads::catch;
 
 /// Reads the floor, advances the state and `restored` to it if possible, and returns it. Blocks.
@@ -104,9 +105,8 @@ async fn apply_through(
 
 /// Keeps replayed deletions from filling a disk that is short of space. The node's own measurements take over after the replay.
 fn limit_history_copies(machine: &dyn StateMachine, data_dir: &Path) {
-    let volume = Volume::of(&data_dir.join("kv")).or_else(|| Volume::of(data_dir));
-    let is_short = volume.is_some_and(|volume| Margins::on(volume, true).spare(volume.free) == 0);
     if let Some(built_in) = built_in_behind_wrappers(machine) {
+        let is_short = is_short_of_space(machine, OpenDirectory::at(data_dir));
         built_in.limit_history_copies(is_short.then_some(SHORT_COPY_BYTES));
     }
 }

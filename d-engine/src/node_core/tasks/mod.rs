@@ -27,7 +27,7 @@ use access::{admin_recovery, credentials};
 pub(crate) use checks::scrub::Scrubbed;
 use checks::{directory, repair_stop};
 use membership::{identity, standing};
-pub(crate) use space::measure_space;
+pub(crate) use space::{is_short_of_space, measure_space};
 use space::{log_limit, quota};
 
 /// The facts about a start that decide which tasks run.

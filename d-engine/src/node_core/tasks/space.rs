@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use d_engine_api::FailureKind;
 use d_engine_core::directory::OpenDirectory;
-use d_engine_core::platform;
 use d_engine_core::space::{Margins, Volume};
+use d_engine_core::{StateMachine, platform};
 
 use crate::data_dir::reserve;
 use crate::host::room::{Level, Room};
@@ -32,6 +32,18 @@ pub(crate) fn measure_space(node: &NodeCore, dir: OpenDirectory) {
     let mut gauge = Gauge::new(node, dir);
     gauge.measure(false);
     node.note_room(gauge.room);
+}
+
+/// Whether a node that has yet to start is short of space.
+pub(crate) fn is_short_of_space(machine: &dyn StateMachine, dir: OpenDirectory) -> bool {
+    // Without a reserve to allocate, measuring changes nothing on disk.
+    let mut gauge = Gauge { dir, is_data_on_disk: is_data_on_disk(machine), room: Room::default(), can_reserve: false };
+    gauge.measure(false);
+    gauge.room.level == Level::Short
+}
+
+fn is_data_on_disk(machine: &dyn StateMachine) -> bool {
+    machine.key_value_counts().is_some_and(|counts| counts.memory_bytes.is_none())
 }
 
 /// Returns the task that takes the later measurements.
@@ -65,8 +77,7 @@ struct Gauge {
 
 impl Gauge {
     fn new(node: &NodeCore, dir: OpenDirectory) -> Self {
-        let counts = node.call_machine(|machine| machine.key_value_counts()).ok().flatten();
-        let is_data_on_disk = counts.is_some_and(|counts| counts.memory_bytes.is_none());
+        let is_data_on_disk = node.call_machine(is_data_on_disk).unwrap_or(false);
         Self { dir, is_data_on_disk, room: node.view.space.room(), can_reserve: true }
     }
 
