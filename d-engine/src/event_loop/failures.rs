@@ -43,6 +43,17 @@ impl EventLoop {
         self.journal.progress.try_to_record();
     }
 
+    /// Stops the node if `error` shows that a full disk has poisoned its store. An idle node has no write that would report it. Blocks.
+    ///
+    /// Such a store may still serve reads, so call this only once there is room to reopen it.
+    pub(crate) fn report_if_poisoned(&self, error: &Error) {
+        if matches!(error, Error::Poisoned { .. }) && kind_of(error) == FailureKind::DiskFull {
+            let why = error.to_string();
+            tracing::error!(%why, "this node has failed and is no longer participating in the cluster");
+            self.report_storage_error(error, why);
+        }
+    }
+
     /// Stops the node for a reason that needs an operator.
     pub(crate) fn report_failure(&self, kind: FailureKind, why: String) {
         self.failures.fatal.get_or_init(|| kind);
