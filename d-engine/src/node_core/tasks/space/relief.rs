@@ -6,6 +6,7 @@ use std::time::Duration;
 use d_engine_core::directory::OpenDirectory;
 use tokio::time::{Instant, sleep};
 
+use super::is_data_on_disk;
 use crate::apply::read_pool::job;
 use crate::data_dir::reserve;
 use crate::host::room::{Level, Room};
@@ -24,8 +25,13 @@ const SHORT_LOG_BYTES_MIN: u64 = 4 << 20;
 pub(crate) async fn run(rounds: Rounds, dir: OpenDirectory, sizes: Arc<LogSizes>) {
     let mut previous = Attempt::default();
     let mut has_tried_in_shortage = false;
+    let mut was_short = false;
     while let Some(node) = rounds.after(INTERVAL).await {
         let room = node.view.space.room();
+        if was_short && room.level != Level::Short {
+            node.check_store().await;
+        }
+        was_short = room.level == Level::Short;
         has_tried_in_shortage &= room.level == Level::Short;
         if room.level == Level::Ample {
             previous = Attempt::default();
@@ -108,6 +114,23 @@ fn is_log_worth_purging(log_bytes: u64, snapshot_bytes: u64, room: Room) -> bool
 }
 
 impl NodeCore {
+    /// Flushes a store on disk after a shortage, to find out whether a failed write in the background has poisoned it.
+    async fn check_store(&self) {
+        let events = Arc::clone(&self.events);
+        let (check, checked) = job(move |machine| {
+            // A store returns the failure itself once, and `Poisoned` from then on.
+            if is_data_on_disk(machine)
+                && let Err(error) = machine.release_space().or_else(|_| machine.release_space())
+            {
+                events.report_if_poisoned(&error);
+            }
+        });
+        if self.reads.submit([check]).is_ok() {
+            // The job has reported its own outcome.
+            let _ = checked.await;
+        }
+    }
+
     /// Lets the state machine rewrite its own files without the deleted data.
     async fn release_deleted_data(&self) {
         let snapshots = Arc::clone(&self.snapshots);
