@@ -104,7 +104,7 @@ impl Database {
             let _ = make_private(dir);
         }
         remove_unfinished(&path)?;
-        let database = Self::start(open, dir, path, Arc::new(lock), is_version_2, cache_bytes)?;
+        let database = Self::start(open, dir, path, Arc::new(lock), content, is_version_2, cache_bytes)?;
         database.flush()?;
         database.sync_everything(is_new.then_some(content))?;
         Ok(database)
@@ -115,10 +115,11 @@ impl Database {
         dir: &Path,
         path: PathBuf,
         lock: Arc<FileLock>,
+        content: Content,
         is_version_2: bool,
         cache_bytes: u64,
     ) -> Result<Self> {
-        let (db, file) = (Some(open_sled(&path, cache_bytes)?), path.join("db"));
+        let (db, file) = (Some(open_sled(&path, content, cache_bytes)?), path.join("db"));
         let file = open_for_sync(&file).map_err(|error| Error::io(format!("opening {}", file.display()), error))?;
         let (dir, is_version_2, (syncing, failure, buffered, cached)) =
             (dir.to_path_buf(), is_version_2.into(), Default::default());
@@ -306,8 +307,11 @@ fn is_used(dir: &Path, path: &Path, format: &str) -> Result<bool> {
     }
 }
 
-fn open_sled(dir: &Path, cache_bytes: u64) -> Result<Db> {
+fn open_sled(dir: &Path, content: Content, cache_bytes: u64) -> Result<Db> {
     let config = sled::Config::new().path(dir).cache_capacity(cache_bytes);
+    // Once half of the segments are free, each one that sled fills makes it move another, so its flusher thread may never stop
+    // writing. Without that thread, only writes move pages.
+    let config = if content == Content::Data { config.flush_every_ms(None) } else { config };
     match catch_unwind(AssertUnwindSafe(|| config.open())) {
         Ok(Ok(db)) => Ok(db),
         Ok(Err(sled::Error::Io(error))) if error.to_string().contains("could not acquire lock") => {

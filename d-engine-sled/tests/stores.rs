@@ -309,3 +309,28 @@ fn a_log_in_sled_stays_there_even_if_its_files_are_lost() {
     assert!(matches!(Sled::open_log(dir.path(), &Default::default()), Err(Error::Corrupt { .. })));
     assert!(!dir.path().join("wal").exists());
 }
+
+#[test]
+fn an_idle_store_stops_writing_after_half_of_its_data_is_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = SledKvStore::open(dir.path()).unwrap();
+    store.replace_all(&mut (0..56u8).map(|key| Ok((vec![key].into(), vec![key; 512 << 10].into())))).unwrap();
+    for key in 0..30u8 {
+        let mut batch = WriteBatch::new();
+        batch.delete(vec![key]);
+        store.write(batch).unwrap();
+    }
+    store.flush().unwrap();
+
+    let modified = || {
+        let files = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path().join("db"));
+        files.filter_map(|file| file.metadata().ok()?.modified().ok()).max().unwrap()
+    };
+    let is_quiet = || {
+        let before = modified();
+        std::thread::sleep(std::time::Duration::from_millis(1_500));
+        modified() == before
+    };
+    // The first wait may still see the work that the flush has started.
+    assert!(is_quiet() || is_quiet());
+}
