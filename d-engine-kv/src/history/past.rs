@@ -16,6 +16,9 @@ use crate::format::record::Record;
 use crate::format::revision_list::RevisionList;
 use crate::tables::Settings;
 
+/// Most keys have changed only a few times since a retained revision, and a scan costs as much as several lookups.
+const LOOKUPS_BEFORE_SCAN: usize = 3;
+
 /// Where a replica writes the records that changes replace. Readers handle any mixture.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HistoryLayout {
@@ -40,11 +43,12 @@ pub(crate) fn check(revision: u64, book: &Bookkeeping, settings: &Settings) -> R
 pub(crate) fn record_at(view: &dyn KvView, key: &[u8], revision: u64, layout: HistoryLayout) -> Result<Option<Record>> {
     // Read first, because the history of a record is complete once the record is visible.
     let mut later = with_store_key(key, |key| view.get(key))?.map(Record::decode).transpose()?;
-    // Most keys have changed at most once since the revision, and a lookup costs less than a scan.
-    if layout == HistoryLayout::ByRevision
-        && let Some(current) = later.as_ref().filter(|it| (it.create_revision..it.mod_revision).contains(&revision))
-    {
-        later = decode(predecessor(view, key, current.mod_revision)?)?;
+    let lookups = if layout == HistoryLayout::ByRevision { LOOKUPS_BEFORE_SCAN } else { 0 };
+    for _ in 0..lookups {
+        let Some(record) = later.as_ref().filter(|it| (it.create_revision..it.mod_revision).contains(&revision)) else {
+            break;
+        };
+        later = decode(predecessor(view, key, record.mod_revision)?)?;
     }
     if later.as_ref().is_some_and(|record| record.mod_revision <= revision) {
         return Ok(later);
@@ -77,7 +81,8 @@ pub(crate) fn replaced_at(view: &dyn KvView, key: &[u8], revision: u64) -> Resul
     by_key(view, key, revision)?.map_or_else(|| predecessor(view, key, revision), Ok)
 }
 
-fn by_key(view: &dyn KvView, key: &[u8], revision: u64) -> Result<Option<Bytes>> {
+/// The record that the change of `key` at `revision` replaced, unless it is inline.
+pub(crate) fn by_key(view: &dyn KvView, key: &[u8], revision: u64) -> Result<Option<Bytes>> {
     view.get(&version_key(version_stem(key), revision))
 }
 

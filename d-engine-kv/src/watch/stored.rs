@@ -6,12 +6,12 @@ use bytes::Bytes;
 use d_engine_core::command::KeySpan;
 use d_engine_core::{Direction, KvStore, KvView, Result};
 
-use crate::format::layout::{StoreRange, store_key, version_key, version_stem};
+use crate::format::layout::{StoreRange, store_key};
 use crate::format::record::Record;
 use crate::format::revision_list::RevisionList;
 use crate::history::change::Change;
 use crate::history::holds::Holds;
-use crate::history::past::{HistoryLayout, record_at, replaced_at, revision_of};
+use crate::history::past::{HistoryLayout, by_key, record_at, replaced_at, revision_of};
 use crate::store::scan::{Present, Scan};
 use crate::tables::Settings;
 
@@ -83,7 +83,7 @@ impl Reading<'_> {
             && list.keys.len() > BYTES_AT_ONCE / 16
         {
             // A lookup is cheaper than searching a long list, which never has inline records.
-            if let Some(prev) = self.view.get(&version_key(version_stem(key), revision))? {
+            if let Some(prev) = by_key(self.view, key, revision)? {
                 page.changes.push((0, self.change(key, revision, prev)?));
             }
             self.keys_left = 0;
