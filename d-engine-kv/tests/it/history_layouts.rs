@@ -222,7 +222,8 @@ fn a_past_read_of_a_hot_key_takes_few_lookups() {
         ask(&machine, &get_at("hot", revision));
         lookups.0.swap(0, SeqCst)
     });
-    assert_eq!(counts.max(), Some(8));
+    // Three before the scan, and seven along the chain that it finds.
+    assert_eq!(counts.max(), Some(10));
 }
 
 #[test]
