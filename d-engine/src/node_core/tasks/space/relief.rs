@@ -118,11 +118,14 @@ impl NodeCore {
     async fn check_store(&self) {
         let events = Arc::clone(&self.events);
         let (check, checked) = job(move |machine| {
-            // A store returns the failure itself once, and `Poisoned` from then on.
             if is_data_on_disk(machine)
-                && let Err(error) = machine.release_space().or_else(|_| machine.release_space())
+                && let Err(error) = machine.release_space()
             {
-                events.report_if_poisoned(&error);
+                tracing::warn!(%error, "failed to flush the store after a shortage of disk space");
+                // A store returns the failure itself once, and `Poisoned` from then on.
+                if let Err(error) = machine.release_space() {
+                    events.report_if_poisoned(&error);
+                }
             }
         });
         if self.reads.submit([check]).is_ok() {
