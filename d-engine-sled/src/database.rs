@@ -1,6 +1,7 @@
 //! One sled database in its own directory. It is locked, synced where sled does not sync, and refuses writes after a
 //! failure. Nothing here knows what is stored.
 
+mod flusher;
 mod space;
 mod succession;
 
@@ -22,6 +23,8 @@ use d_engine_core::platform::open_for_sync;
 use d_engine_core::sync::lock;
 use d_engine_core::{Error, Result};
 use sled::{Db, Tree};
+
+use flusher::Flusher;
 
 pub(crate) const SLED: &str = "sled";
 /// This file exists while sled makes its first files, because sled cannot open what a crash leaves of them.
@@ -56,6 +59,7 @@ impl Content {
 pub(crate) struct Database {
     /// `None` only while this is dropped.
     db: Option<Db>,
+    flusher: Option<Flusher>,
     /// Leads into `open`. sled keeps this path, and creates and removes files below it at any time.
     dir: PathBuf,
     /// sled's own directory.
@@ -104,7 +108,7 @@ impl Database {
             let _ = make_private(dir);
         }
         remove_unfinished(&path)?;
-        let database = Self::start(open, dir, path, Arc::new(lock), content, is_version_2, cache_bytes)?;
+        let database = Self::start(open, dir, path, Arc::new(lock), is_version_2, cache_bytes)?;
         database.flush()?;
         database.sync_everything(is_new.then_some(content))?;
         Ok(database)
@@ -115,15 +119,29 @@ impl Database {
         dir: &Path,
         path: PathBuf,
         lock: Arc<FileLock>,
-        content: Content,
         is_version_2: bool,
         cache_bytes: u64,
     ) -> Result<Self> {
-        let (db, file) = (Some(open_sled(&path, content, cache_bytes)?), path.join("db"));
+        let db = open_sled(&path, cache_bytes)?;
+        let file = path.join("db");
         let file = open_for_sync(&file).map_err(|error| Error::io(format!("opening {}", file.display()), error))?;
+        let flusher = Some(Flusher::start(db.clone()).map_err(|error| Error::io("starting a thread", error))?);
         let (dir, is_version_2, (syncing, failure, buffered, cached)) =
             (dir.to_path_buf(), is_version_2.into(), Default::default());
-        Ok(Self { db, dir, path, open, file, syncing, failure, is_version_2, buffered, cached, lock })
+        Ok(Self {
+            db: Some(db),
+            flusher,
+            dir,
+            path,
+            open,
+            file,
+            syncing,
+            failure,
+            is_version_2,
+            buffered,
+            cached,
+            lock,
+        })
     }
 
     /// The tree of that name, made if needed.
@@ -217,6 +235,9 @@ impl Database {
 
 impl Drop for Database {
     fn drop(&mut self) {
+        if let Some(flusher) = self.flusher.take() {
+            flusher.stop();
+        }
         // No caller is left to return an error to.
         let _ = self.flush();
         if !close_sled(self.db.take(), &self.path) {
@@ -307,11 +328,8 @@ fn is_used(dir: &Path, path: &Path, format: &str) -> Result<bool> {
     }
 }
 
-fn open_sled(dir: &Path, content: Content, cache_bytes: u64) -> Result<Db> {
-    let config = sled::Config::new().path(dir).cache_capacity(cache_bytes);
-    // Once half of the segments are free, each one that sled fills makes it move another, so its flusher thread may never stop
-    // writing. Without that thread, only writes move pages.
-    let config = if content == Content::Data { config.flush_every_ms(None) } else { config };
+fn open_sled(dir: &Path, cache_bytes: u64) -> Result<Db> {
+    let config = sled::Config::new().path(dir).cache_capacity(cache_bytes).flush_every_ms(None);
     match catch_unwind(AssertUnwindSafe(|| config.open())) {
         Ok(Ok(db)) => Ok(db),
         Ok(Err(sled::Error::Io(error))) if error.to_string().contains("could not acquire lock") => {

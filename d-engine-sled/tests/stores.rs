@@ -334,3 +334,18 @@ fn an_idle_store_stops_writing_after_half_of_its_data_is_deleted() {
     // The first wait may still see the work that the flush has started.
     assert!(is_quiet() || is_quiet());
 }
+
+#[test]
+fn the_last_write_of_an_idle_store_reaches_its_file() {
+    const VALUE: &[u8] = b"a value that nobody flushes";
+    let dir = tempfile::tempdir().unwrap();
+    let store = SledKvStore::open(dir.path()).unwrap();
+    let mut batch = WriteBatch::new();
+    batch.put("key", VALUE);
+    store.write(batch).unwrap();
+    let is_written = |_| {
+        std::thread::sleep(std::time::Duration::from_millis(100));
+        std::fs::read(dir.path().join("sled/db")).unwrap().windows(VALUE.len()).any(|bytes| bytes == VALUE)
+    };
+    assert!((0..600).any(is_written));
+}

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use d_engine_core::directory::{replace_file, sync_dir};
 use d_engine_core::{Error, Result};
 
-use super::{Content, Database, SLED, sync_files};
+use super::{Database, SLED, sync_files};
 
 const CURRENT: &str = "CURRENT";
 /// The databases take these names in turn.
@@ -35,9 +35,7 @@ impl Database {
     /// Opens the database that does not count, which must be closed.
     pub(crate) fn open_successor(&self, cache_bytes: u64) -> Result<Self> {
         let path = self.dir.join(self.other_name());
-        self.open.within(|_| {
-            Self::start(self.open.clone(), &self.dir, path, Arc::clone(&self.lock), Content::Data, true, cache_bytes)
-        })
+        self.open.within(|_| Self::start(self.open.clone(), &self.dir, path, Arc::clone(&self.lock), true, cache_bytes))
     }
 
     /// Durably makes this the database that counts. Nothing may write to either meanwhile.
