@@ -1,7 +1,7 @@
 //! Returns the memory that a store's cache has freed, and memory and disk space after the state has shrunk, also on an idle node.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
 use d_engine_core::release_free_memory;
@@ -14,7 +14,7 @@ use crate::util::threads::spawn;
 /// Less than this is not worth returning.
 const BYTES_MIN: u64 = 16 << 20;
 /// The number of ticks between checks (2 s).
-pub(super) const TICKS_PER_CHECK: u32 = 20;
+const TICKS_PER_CHECK: u32 = 20;
 /// The pause before a failed attempt is retried doubles up to this number of ticks (about a minute).
 const RETRY_TICKS_MAX: u32 = 32 * TICKS_PER_CHECK;
 
@@ -87,7 +87,6 @@ impl Reclaim {
         let (node, machine, flags) = (snapshots.node, Arc::clone(&snapshots.machine), Arc::clone(&self.flags));
         let warn = move |why: String| tracing::warn!(node, why, "failed to free the space of deleted data");
         let store = Arc::clone(&snapshots.store);
-        let events = Weak::clone(&snapshots.events);
         let must_release = flags.owes_release.swap(false, Ordering::Relaxed) || has_shrunk;
         let release = move || {
             if must_release && let Err(error) = store.release_space_of(&*machine) {
@@ -99,8 +98,6 @@ impl Reclaim {
             if let Err(error) = machine.reclaim_space(&|| flags.is_cancelled.load(Ordering::Relaxed)) {
                 if is_disk_full(&error) {
                     store.make_room_for_store();
-                } else if let Some(events) = events.upgrade() {
-                    events.report_if_poisoned(&error);
                 }
                 flags.has_failed.store(true, Ordering::Relaxed);
                 warn(error.to_string());

@@ -1,11 +1,9 @@
-//! Tests that a busy state machine still gets its ticks, and the work that they start.
+//! Tests that a busy state machine still gets its ticks.
 
-use std::path::Path;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use d_engine_api::FailureKind;
 use d_engine_core::command::{KeySpan, KvDelete};
 use d_engine_core::{Entry, EntryKind, KvCommand, StorageEngine as _};
 use d_engine_mem::MemStorageEngine;
@@ -28,21 +26,6 @@ struct WorkClock(AtomicU64);
 impl Clock for WorkClock {
     fn now(&self) -> Duration {
         Duration::from_millis(self.0.load(Ordering::Relaxed))
-    }
-}
-
-fn snapshots_of(machine: Arc<dyn StateMachine>, dir: &Path, runtime: &Handle) -> Snapshots {
-    let store = Arc::new(SnapshotStore::temporary(dir.join("snapshots"), 1));
-    Snapshots {
-        work: Arc::default(),
-        node: 1,
-        machine,
-        policy: NodeConfig::for_dir(dir).snapshot,
-        runtime: runtime.clone(),
-        queue: Arc::new(ApplyQueue::new()),
-        events: std::sync::Weak::new(),
-        progress: Progress::new(Label::default(), &store, false),
-        store,
     }
 }
 
@@ -77,48 +60,23 @@ fn a_machine_that_is_never_idle_is_asked_what_is_due_after_each_round() {
     }
     queue.close();
     let dir = tempfile::tempdir().unwrap();
-    let snapshots =
-        Snapshots { queue: Arc::clone(&queue), ..snapshots_of(machine.clone(), dir.path(), tokio.handle()) };
+    let store = Arc::new(SnapshotStore::temporary(dir.path().join("snapshots"), 1));
+    let snapshots = Snapshots {
+        work: Arc::default(),
+        node: 1,
+        machine: machine.clone(),
+        policy: NodeConfig::for_dir(dir.path()).snapshot,
+        runtime: tokio.handle().clone(),
+        queue: Arc::clone(&queue),
+        events: std::sync::Weak::new(),
+        progress: Progress::new(Label::default(), &store, false),
+        store,
+    };
     let (_leader, leadership) = watch::channel(Leadership { term: 1, leader: Some(1) });
     let log = MemStorageEngine::new().log_store();
     let handler = Applier::new(log, &Default::default(), Arc::default(), snapshots, Ticks::new(1, clock, leadership));
     ApplyWorker::new(queue).serve(handler, &events);
     assert!(machine.looks.load(Ordering::Relaxed) >= ROUNDS as usize);
-}
-
-/// A store that a full disk has poisoned. Like redb, it checks the room for its copy first.
-struct PoisonedStore {
-    has_room: bool,
-}
-
-#[async_trait]
-impl MachineHooks for PoisonedStore {
-    async fn before_apply(&self, _: &[Entry]) {}
-
-    fn reclaim(&self) -> Result<(), Error> {
-        if !self.has_room {
-            return Err(Error::NoSpace { doing: "rewriting the key-value store".into() });
-        }
-        Err(Error::Poisoned { why: "writing to kv/store: No space left on device (os error 28)".into() })
-    }
-}
-
-#[test]
-fn an_idle_node_reports_a_poisoned_store_once_there_is_room() {
-    let tokio = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    let dir = tempfile::tempdir().unwrap();
-    for has_room in [false, true] {
-        let events = Arc::new(EventLoop::new(Bounds { calls: 10, bytes: 100, messages: 10 }));
-        let machine = Arc::new(HookedMachine::new(PoisonedStore { has_room }));
-        let mut snapshots = snapshots_of(machine, dir.path(), tokio.handle());
-        snapshots.events = Arc::downgrade(&events);
-        let mut reclaim = Reclaim::new(&snapshots, 1 << 20);
-        for _ in 0..reclaim::TICKS_PER_CHECK {
-            reclaim.tick(&mut snapshots);
-        }
-        reclaim.finish();
-        assert_eq!(events.fatal_failure() == FailureKind::DiskFull, has_room);
-    }
 }
 
 /// Takes 600 ms for each tick.

@@ -25,11 +25,6 @@ pub(crate) trait MachineHooks: Send + Sync + 'static {
 
     /// It is asked what is due.
     fn asked(&self) {}
-
-    /// The outcome of reclaiming space.
-    fn reclaim(&self) -> Result<(), Error> {
-        Ok(())
-    }
 }
 
 /// The built-in machine in memory, with hooks.
@@ -72,9 +67,6 @@ impl<H: MachineHooks> StateMachine for HookedMachine<H> {
     }
     async fn apply_snapshot_from_file(&self, metadata: &SnapshotMetadata, path: PathBuf) -> Result<(), Error> {
         self.inner.apply_snapshot_from_file(metadata, path).await
-    }
-    fn reclaim_space(&self, _: &dyn Fn() -> bool) -> Result<(), Error> {
-        self.hooks.reclaim()
     }
     fn leadership(&self, _: bool, _: Duration) {
         self.hooks.ticked();

@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use d_engine::cluster::FailureKind;
 use d_engine::config::Engine;
 use d_engine::{ClientError, Delete, LocalRouter, Node, NodeBuilder, NodeConfig, Put, Txn};
 use d_engine_test_suite::{FileSystem, LoopDisk};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::hooked::{HookedStore, StoreHooks};
 use crate::support::{
@@ -218,6 +219,43 @@ async fn a_store_on_disk_is_flushed_before_a_snapshot_takes_the_room() {
     node.snapshot().await.unwrap();
     assert_eq!(found.get(), Some(&0));
     node.shutdown().await.unwrap();
+}
+
+/// Whether a write in the store's own thread has run into the full disk.
+struct Poison(Arc<AtomicBool>);
+
+impl StoreHooks for Poison {
+    fn before_flush(&self) -> Result<(), d_engine::Error> {
+        if self.0.load(Ordering::Relaxed) {
+            return Err(d_engine::Error::Poisoned { why: "writing: No space left on device (os error 28)".into() });
+        }
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_node_with_a_poisoned_store_serves_reads_until_there_is_room_to_reopen_it() {
+    let Some(disk) = disk() else { return };
+    let is_poisoned = Arc::new(AtomicBool::new(false));
+    let store = HookedStore::new(d_engine::mem::MemKvStore::new(), Poison(Arc::clone(&is_poisoned)));
+    let machine = Arc::new(d_engine::KvStateMachine::new(store).unwrap());
+    let node = ready(builder(NodeConfig::for_dir(disk.dir())).state_machine(machine)).await;
+    node.put("key", "value").await.unwrap();
+    fill(&disk, &node, reserve_bytes(&disk), 0).await;
+    is_poisoned.store(true, Ordering::Relaxed);
+
+    let filler = File::options().write(true).open(disk.dir().with_file_name("filler")).unwrap();
+    filler.set_len(filler.metadata().unwrap().len() - 32 * MIB as u64).unwrap();
+    until("the shortage has ended", || node.report().failure_kind.is_none()).await;
+    assert!(timeout(Duration::from_secs(1), node.failed()).await.is_err());
+    assert!(node.get("key").await.unwrap().value.is_some());
+
+    filler.set_len(0).unwrap();
+    let failure = timeout(WITHIN, node.failed()).await.unwrap().to_string();
+    assert!(failure.contains("must be reopened"), "{failure}");
+    assert_eq!(node.report().failure_kind, Some(FailureKind::DiskFull));
+    // The shutdown reports the same failure.
+    let _ = node.shutdown().await;
 }
 
 /// Writes more than one follower's disk can hold, and deletes it again.

@@ -1,4 +1,5 @@
 //! Frees disk space while there is little: takes snapshots early, so that the log can be purged, and removes the spare snapshot.
+//! Afterwards, checks that the store has survived the shortage.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,17 +22,23 @@ const INTERVAL: Duration = Duration::from_millis(250);
 const REST_FACTOR: u32 = 4;
 /// A log that occupies less than this does not justify a snapshot at the start of a shortage.
 const SHORT_LOG_BYTES_MIN: u64 = 4 << 20;
+/// A store may need this multiple of the snapshot and the log to restore its state from them.
+const REOPEN_FACTOR: u64 = 4;
+/// What a store may need in addition, for its buffered writes and its own reserve.
+const REOPEN_BYTES: u64 = 128 << 20;
 
 pub(crate) async fn run(rounds: Rounds, dir: OpenDirectory, sizes: Arc<LogSizes>) {
     let mut previous = Attempt::default();
     let mut has_tried_in_shortage = false;
-    let mut was_short = false;
+    let mut must_check_store = false;
     while let Some(node) = rounds.after(INTERVAL).await {
         let room = node.view.space.room();
-        if was_short && room.level != Level::Short {
+        let (covered, snapshot_bytes) = node.snapshots.newest().map_or((0, 0), |it| (it.at().index, it.metadata.size));
+        must_check_store |= room.level == Level::Short;
+        if must_check_store && has_room_to_reopen(snapshot_bytes + sizes.bytes_after(covered), room) {
+            must_check_store = false;
             node.check_store().await;
         }
-        was_short = room.level == Level::Short;
         has_tried_in_shortage &= room.level == Level::Short;
         if room.level == Level::Ample {
             previous = Attempt::default();
@@ -48,7 +55,6 @@ pub(crate) async fn run(rounds: Rounds, dir: OpenDirectory, sizes: Arc<LogSizes>
         if now.history_bytes > previous.history_bytes {
             previous.keys = now.keys;
         }
-        let (covered, snapshot_bytes) = node.snapshots.newest().map_or((0, 0), |it| (it.at().index, it.metadata.size));
         let has_shrunk = room.level == Level::Short && now.has_shrunk_since(&previous);
         // A snapshot that did not fit may fit once another program has freed space.
         let since = if now.spare > previous.spare.saturating_mul(2) { covered } else { covered.max(previous.applied) };
@@ -111,6 +117,12 @@ async fn allocated_log_bytes(dir: &OpenDirectory) -> u64 {
 fn is_log_worth_purging(log_bytes: u64, snapshot_bytes: u64, room: Room) -> bool {
     let min = if room.level == Level::Short { snapshot_bytes / 8 } else { snapshot_bytes / 2 };
     log_bytes >= min.max(room.headroom / 4)
+}
+
+/// Whether a restart could restore the state from `source_bytes`. Until then, a poisoned store stays open, because it may serve reads.
+fn has_room_to_reopen(source_bytes: u64, room: Room) -> bool {
+    let needed = source_bytes.saturating_mul(REOPEN_FACTOR).saturating_add(REOPEN_BYTES);
+    room.level != Level::Short && room.spare.saturating_add(room.headroom) >= needed
 }
 
 impl NodeCore {
