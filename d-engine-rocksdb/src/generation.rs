@@ -18,6 +18,7 @@ use crate::error::name_error;
 use crate::gaps::Gaps;
 use crate::log_file;
 use crate::manifest::{self, Manifest};
+use crate::partitioning::Partitioning;
 use crate::stalls::Stalls;
 
 const NAME: &str = "generation-";
@@ -36,6 +37,7 @@ pub(crate) struct Generation {
     db: DB,
     files: Files,
     pub(crate) gaps: Mutex<Gaps>,
+    pub(crate) partitioning: Mutex<Partitioning>,
     pub(crate) stalls: Stalls,
 }
 
@@ -113,6 +115,7 @@ impl Generation {
             number,
             db,
             gaps: Mutex::default(),
+            partitioning: Mutex::default(),
             stalls: Stalls::default(),
             files: Files { path, is_obsolete: AtomicBool::new(false) },
         })

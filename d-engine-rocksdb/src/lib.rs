@@ -34,6 +34,7 @@ mod meta_store;
 mod metrics;
 mod multi_get;
 mod options;
+mod partitioning;
 mod reclaim;
 mod scrub;
 mod stalls;

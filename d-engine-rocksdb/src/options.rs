@@ -18,8 +18,8 @@ pub(crate) const LEVEL0_FILES: i32 = 8;
 const LOG_CACHE: usize = 16 << 20;
 /// The same for data, unless [`RocksKvOptions`] say otherwise.
 const DATA_CACHE: usize = 256 << 20;
-/// The minimum size of a shard of the data's cache. A block that exceeds its shard is never cached, and the files of versions up to 0.3.3
-/// keep their whole filter in one block of several MiB.
+/// The minimum size of a shard of the data's cache. A block that exceeds its shard is never cached, and a file without partitions
+/// keeps its whole filter in one block of several MiB.
 const CACHE_SHARD_BYTES_MIN: usize = 64 << 20;
 /// RocksDB's own maximum when it chooses the number of shards.
 const CACHE_SHARDS_MAX: usize = 64;
@@ -99,7 +99,7 @@ pub(crate) fn data(cache_bytes: usize, given: &BackendOptions) -> Result<Options
     let mut table = BlockBasedOptions::default();
     table.set_block_size(8 << 10);
     table.set_bloom_filter(10.0, false);
-    // With partitions, a cache miss reads 4 KiB of a filter or an index instead of all of it.
+    // Partitions suit a database of any size. `partitioning` turns them off for a small one.
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_partition_filters(true);
     table.set_block_cache(&data_cache(cache_bytes));

@@ -1,0 +1,91 @@
+//! Chooses whether new table files partition their filter and index.
+//!
+//! With partitions, a cache miss reads 4 KiB of a filter or an index instead of all of it, but every lookup takes another step in every
+//! file. A database therefore opens with partitions, and does without them for as long as all filters and indexes easily fit in the cache.
+
+use rocksdb::DB;
+use rocksdb::properties::{AGGREGATED_TABLE_PROPERTIES, LIVE_SST_FILES_SIZE};
+
+/// The bytes that are written between two decisions. It is less than a memtable, so the first decision precedes the first full file.
+const INTERVAL_BYTES: u64 = 16 << 20;
+/// Whole filters and indexes may take this fraction of the cache.
+const CACHE_DIVISOR: u64 = 8;
+/// Larger databases always use partitions. Measuring them would open too many files, and their files may later meet a smaller cache.
+const TABLE_BYTES_MAX: u64 = 4 << 30;
+
+const WHOLE: &str = "{partition_filters=false;index_type=kBinarySearch}";
+const PARTITIONED: &str = "{partition_filters=true;index_type=kTwoLevelIndexSearch}";
+
+/// The choice for one open database.
+#[derive(Default)]
+pub(crate) struct Partitioning {
+    is_off: bool,
+    /// The bytes written since the last decision.
+    written: u64,
+}
+
+impl Partitioning {
+    /// Counts a write of `bytes`, and decides again if that is due.
+    pub(crate) fn note_write(&mut self, db: &DB, bytes: u64, cache_bytes: u64) {
+        self.written += bytes;
+        if self.written < INTERVAL_BYTES {
+            return;
+        }
+        self.written = 0;
+        let fits = metadata_bytes(db).is_some_and(|bytes| bytes <= cache_bytes / CACHE_DIVISOR);
+        if std::mem::replace(&mut self.is_off, fits) == fits {
+            return;
+        }
+        // The options take effect even if RocksDB cannot write its `OPTIONS` file, which this crate never reads.
+        if let Err(error) = db.set_options(&[("block_based_table_factory", if fits { WHOLE } else { PARTITIONED })]) {
+            tracing::warn!(%error, "failed to save RocksDB's options for filters and indexes");
+        }
+    }
+}
+
+/// The size of all filters and indexes, or `None` if the database is too large or cannot be measured.
+fn metadata_bytes(db: &DB) -> Option<u64> {
+    if db.property_int_value(LIVE_SST_FILES_SIZE).ok()?? > TABLE_BYTES_MAX {
+        return None;
+    }
+    Some(table_property(db, "filter block size")? + table_property(db, "index block size")?)
+}
+
+/// The sum of a property over all table files.
+fn table_property(db: &DB, name: &str) -> Option<u64> {
+    let properties = db.property_value(AGGREGATED_TABLE_PROPERTIES).ok()??;
+    let (_, value) = properties.split("; ").find(|property| property.starts_with(name))?.rsplit_once('=')?;
+    value.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use d_engine_core::BackendOptions;
+    use rocksdb::properties::BLOCK_CACHE_CAPACITY;
+
+    use super::*;
+
+    #[test]
+    fn files_are_partitioned_only_while_the_filters_are_large_for_the_cache() {
+        let dir = tempfile::tempdir().unwrap();
+        let cache_bytes = 256 << 10;
+        let mut options = crate::options::data(cache_bytes as usize, &BackendOptions::default()).unwrap();
+        options.create_if_missing(true);
+        let db = DB::open(&options, dir.path()).unwrap();
+        let mut partitioning = Partitioning::default();
+        // Each file has a filter of 25 kB.
+        let mut is_next_file_partitioned = || {
+            let before = table_property(&db, "# index partitions");
+            partitioning.note_write(&db, INTERVAL_BYTES, cache_bytes);
+            (0..20_000u64).for_each(|key| db.put(key.to_be_bytes(), "value").unwrap());
+            db.flush().unwrap();
+            table_property(&db, "# index partitions") > before
+        };
+        assert_eq!([(); 4].map(|()| is_next_file_partitioned()), [false, false, true, true]);
+
+        db.compact_range(None::<&[u8]>, None::<&[u8]>);
+        assert!(!is_next_file_partitioned());
+        assert_eq!(db.property_int_value(BLOCK_CACHE_CAPACITY).unwrap(), Some(cache_bytes));
+        assert_eq!(db.get(7u64.to_be_bytes()).unwrap().unwrap(), b"value");
+    }
+}
