@@ -488,7 +488,7 @@ fn deleting_returns_the_space_after_a_compaction_has_filled_the_disk() {
 fn until_there_is_room(call: impl Fn() -> Result<(), Error>) {
     let begun = std::time::Instant::now();
     while let Err(error) = call() {
-        assert!(matches!(error, Error::NoSpace { .. }) && begun.elapsed().as_secs() < 120, "{error}");
+        assert!(matches!(error, Error::NoSpace { .. }) && begun.elapsed().as_secs() < 60, "{error}");
         std::thread::sleep(std::time::Duration::from_millis(100));
     }
 }
