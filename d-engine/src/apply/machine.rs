@@ -121,6 +121,11 @@ fn thread_number() -> usize {
     })
 }
 
+/// Whether the state machine is a key-value store that keeps its data on disk.
+pub(crate) fn is_data_on_disk(machine: &dyn StateMachine) -> bool {
+    machine.key_value_counts().is_some_and(|counts| counts.memory_bytes.is_none())
+}
+
 #[cfg(test)]
 mod tests {
     use d_engine_mem::MemKvStore;

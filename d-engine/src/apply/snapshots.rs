@@ -15,6 +15,7 @@ use d_engine_raft::{Input, Rejection};
 use tokio::runtime::Handle;
 
 use crate::apply::last_applied::{generate_snapshot, install_snapshot, stands_for};
+use crate::apply::machine::is_data_on_disk;
 use crate::apply::{ApplyJob, ApplyQueue};
 use crate::damage::is_disk_full;
 use crate::event_loop::{EventLoop, Freshness, Refusal, ReplySender};
@@ -556,7 +557,7 @@ impl Snapshots {
 /// Flushes a key-value store that keeps its data on disk, which is cheap. If a crash left it behind the purged log, the next start would
 /// need the time and the space to restore all of it from the snapshot. The flush comes first, because the snapshot may leave no room for it.
 fn flush_data_on_disk(machine: &dyn StateMachine) {
-    if machine.key_value_counts().is_some_and(|counts| counts.memory_bytes.is_none())
+    if is_data_on_disk(machine)
         && let Err(error) = machine.release_space()
     {
         tracing::warn!(%error, "failed to flush the key-value store for a snapshot");

@@ -15,6 +15,7 @@ use d_engine_core::directory::OpenDirectory;
 use d_engine_core::space::{Margins, Volume};
 use d_engine_core::{StateMachine, platform};
 
+use crate::apply::machine::is_data_on_disk;
 use crate::data_dir::reserve;
 use crate::host::room::{Level, Room};
 use crate::node_core::NodeCore;
@@ -40,10 +41,6 @@ pub(crate) fn is_short_of_space(machine: &dyn StateMachine, dir: OpenDirectory) 
     let mut gauge = Gauge { dir, is_data_on_disk: is_data_on_disk(machine), room: Room::default(), can_reserve: false };
     gauge.measure(false);
     gauge.room.level == Level::Short
-}
-
-fn is_data_on_disk(machine: &dyn StateMachine) -> bool {
-    machine.key_value_counts().is_some_and(|counts| counts.memory_bytes.is_none())
 }
 
 /// Returns the task that takes the later measurements.

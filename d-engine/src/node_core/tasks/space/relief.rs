@@ -7,7 +7,7 @@ use std::time::Duration;
 use d_engine_core::directory::OpenDirectory;
 use tokio::time::{Instant, sleep};
 
-use super::is_data_on_disk;
+use crate::apply::machine::is_data_on_disk;
 use crate::apply::read_pool::job;
 use crate::data_dir::reserve;
 use crate::host::room::{Level, Room};
@@ -33,9 +33,8 @@ pub(crate) async fn run(rounds: Rounds, dir: OpenDirectory, sizes: Arc<LogSizes>
     let mut must_check_store = false;
     while let Some(node) = rounds.after(INTERVAL).await {
         let room = node.view.space.room();
-        let (covered, snapshot_bytes) = node.snapshots.newest().map_or((0, 0), |it| (it.at().index, it.metadata.size));
         must_check_store |= room.level == Level::Short;
-        if must_check_store && has_room_to_reopen(snapshot_bytes + sizes.bytes_after(covered), room) {
+        if must_check_store && has_room_to_reopen(&node, &sizes, room) {
             must_check_store = false;
             node.check_store().await;
         }
@@ -44,6 +43,7 @@ pub(crate) async fn run(rounds: Rounds, dir: OpenDirectory, sizes: Arc<LogSizes>
             previous = Attempt::default();
             continue;
         }
+        let (covered, snapshot_bytes) = newest_snapshot(&node);
         let counts = node.call_machine(|machine| machine.key_value_counts()).ok().flatten();
         let now = Attempt {
             applied: node.applied(),
@@ -119,8 +119,15 @@ fn is_log_worth_purging(log_bytes: u64, snapshot_bytes: u64, room: Room) -> bool
     log_bytes >= min.max(room.headroom / 4)
 }
 
-/// Whether a restart could restore the state from `source_bytes`. Until then, a poisoned store stays open, because it may serve reads.
-fn has_room_to_reopen(source_bytes: u64, room: Room) -> bool {
+/// The index and the size of the newest snapshot, or zeros.
+fn newest_snapshot(node: &NodeCore) -> (u64, u64) {
+    node.snapshots.newest().map_or((0, 0), |snapshot| (snapshot.at().index, snapshot.metadata.size))
+}
+
+/// Whether a restart could restore the state. Until then, a poisoned store stays open, because it may serve reads.
+fn has_room_to_reopen(node: &NodeCore, sizes: &LogSizes, room: Room) -> bool {
+    let (covered, snapshot_bytes) = newest_snapshot(node);
+    let source_bytes = snapshot_bytes + sizes.bytes_after(covered);
     let needed = source_bytes.saturating_mul(REOPEN_FACTOR).saturating_add(REOPEN_BYTES);
     room.level != Level::Short && room.spare.saturating_add(room.headroom) >= needed
 }
