@@ -27,7 +27,8 @@
 //!   is checked (every entry has a checksum, and a hole is `Corrupt`), but the loss of newer entries or of the hard
 //!   state cannot be detected. Some damage makes sled panic on opening; that is caught and reported as `Corrupt`.
 //! * **A failed write can destroy the store.** After an I/O error in one of sled's own writes, the next open may find
-//!   damage. A full disk is also an error until the store is reopened.
+//!   damage. A full disk is also an error until the store is reopened. If an fsync fails while the store closes, sled
+//!   panics; that is caught, but still appears in the log.
 //! * **Write amplification is high.** sled also keeps removed data for a while.
 //! * Version 0.34 no longer gets fixes, and its successor is unfinished.
 

@@ -22,6 +22,7 @@ const OVERWRITES: usize = 18 * SNAPSHOT_BYTES / BULK_LEN;
 const RESIDENT_BYTES_MAX: u64 = 256 << 20;
 /// How long a cluster that may need an operator has to recover without one.
 const SETTLE: Duration = Duration::from_secs(12);
+const SLED_LAST_FSYNC: &str = "sled-0.34.7/src/pagecache/logger.rs:467:";
 /// A diagnosis contains one of these.
 const CAUSES: &[&str] = &[
     "damage",
@@ -132,7 +133,7 @@ pub(super) fn aftermath(
     }
     for (number, machine) in &site.machines {
         let log = fs::read(machine.log()).unwrap_or_default();
-        if let Some(line) = String::from_utf8_lossy(&log).lines().find(|line| line.contains("panicked at")) {
+        if let Some(line) = first_unhandled_panic(&String::from_utf8_lossy(&log)) {
             site.findings.add(Rule::Return, "a node panicked", format!("machine {number}: {line}"));
         }
     }
@@ -144,6 +145,16 @@ pub(super) fn aftermath(
         site.findings.add(Rule::Repair, "the outcome is worse with repair than without", detail);
     }
     Ok(outcome)
+}
+
+/// sled panics if its last fsync fails, which no caller can prevent. The backend catches that while it closes a failed store.
+fn first_unhandled_panic(log: &str) -> Option<&str> {
+    let mut is_closing = false;
+    log.lines().find(|line| {
+        is_closing |= line.contains("to reopen its store");
+        let is_caught = line.contains(SLED_LAST_FSYNC) && std::mem::take(&mut is_closing);
+        line.contains("panicked at") && !is_caught
+    })
 }
 
 /// The present state of the cluster, and why it is not better.
@@ -226,4 +237,20 @@ fn check_contents(site: &mut Site, node: Id, cluster: u128, limits: &Limits, out
         site.findings.add(Rule::One, SECOND_CLUSTER_STAYS, format!("on node {node}"));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_one_panic_of_a_closing_sled_is_handled() {
+        let reopens = "node 2 restarts in 100 ms to reopen its store";
+        let sled = &*format!("a thread panicked at {SLED_LAST_FSYNC}41");
+        let is_reported = |lines: &[&str]| first_unhandled_panic(&lines.join("\n")).is_some();
+        assert!(!is_reported(&[reopens, sled, reopens, sled]));
+        assert!(is_reported(&[sled]));
+        assert!(is_reported(&[reopens, sled, sled]));
+        assert!(is_reported(&[reopens, "a thread panicked at src/lib.rs:1:1"]));
+    }
 }
