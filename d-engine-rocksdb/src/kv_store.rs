@@ -230,10 +230,11 @@ impl KvStore for RocksKvStore {
         self.directory.check_files(doing)?;
         let bytes = steps.size_in_bytes() as u64;
         self.admit(&generation, doing, bytes)?;
-        lock(&generation.partitioning).note_write(generation.db(), bytes, self.cache_bytes);
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        self.failures.accepted(doing, generation.db().write_opt(steps, &options))
+        self.failures.accepted(doing, generation.db().write_opt(steps, &options))?;
+        lock(&generation.partitioning).note_write(generation.db(), bytes, self.cache_bytes);
+        Ok(())
     }
 
     fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>) -> Result<(), Error> {

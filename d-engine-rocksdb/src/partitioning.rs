@@ -6,7 +6,7 @@
 use rocksdb::DB;
 use rocksdb::properties::{AGGREGATED_TABLE_PROPERTIES, LIVE_SST_FILES_SIZE};
 
-/// The bytes that are written between two decisions. It is less than a memtable, so the first decision precedes the first full file.
+/// The bytes that are written between two decisions. It is half of a default memtable, so the first one precedes the first full file.
 const INTERVAL_BYTES: u64 = 16 << 20;
 /// Whole filters and indexes may take this fraction of the cache.
 const CACHE_DIVISOR: u64 = 8;
@@ -26,6 +26,9 @@ pub(crate) struct Partitioning {
 
 impl Partitioning {
     /// Counts a write of `bytes`, and decides again if that is due.
+    ///
+    /// The write must have succeeded. After a failed write to the manifest, a change of options lets RocksDB delete files that the
+    /// manifest may name (`ClearFilesToQuarantine` in `version_set.cc`).
     pub(crate) fn note_write(&mut self, db: &DB, bytes: u64, cache_bytes: u64) {
         self.written += bytes;
         if self.written < INTERVAL_BYTES {
@@ -48,12 +51,12 @@ fn metadata_bytes(db: &DB) -> Option<u64> {
     if db.property_int_value(LIVE_SST_FILES_SIZE).ok()?? > TABLE_BYTES_MAX {
         return None;
     }
-    Some(table_property(db, "filter block size")? + table_property(db, "index block size")?)
+    let properties = db.property_value(AGGREGATED_TABLE_PROPERTIES).ok()??;
+    Some(number(&properties, "filter block size")? + number(&properties, "index block size")?)
 }
 
-/// The sum of a property over all table files.
-fn table_property(db: &DB, name: &str) -> Option<u64> {
-    let properties = db.property_value(AGGREGATED_TABLE_PROPERTIES).ok()??;
+/// Finds a number in a list of the form `name=1; other name (details)=2`.
+fn number(properties: &str, name: &str) -> Option<u64> {
     let (_, value) = properties.split("; ").find(|property| property.starts_with(name))?.rsplit_once('=')?;
     value.parse().ok()
 }
@@ -73,13 +76,15 @@ mod tests {
         options.create_if_missing(true);
         let db = DB::open(&options, dir.path()).unwrap();
         let mut partitioning = Partitioning::default();
+        let partitions =
+            || number(&db.property_value(AGGREGATED_TABLE_PROPERTIES).unwrap().unwrap(), "# index partitions");
         // Each file has a filter of 25 kB.
         let mut is_next_file_partitioned = || {
-            let before = table_property(&db, "# index partitions");
+            let before = partitions();
             partitioning.note_write(&db, INTERVAL_BYTES, cache_bytes);
             (0..20_000u64).for_each(|key| db.put(key.to_be_bytes(), "value").unwrap());
             db.flush().unwrap();
-            table_property(&db, "# index partitions") > before
+            partitions() > before
         };
         assert_eq!([(); 4].map(|()| is_next_file_partitioned()), [false, false, true, true]);
 
