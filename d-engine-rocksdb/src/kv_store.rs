@@ -44,7 +44,6 @@ pub struct RocksKvStore {
     // Before the directory: it must be closed while the directory is locked.
     current: RwLock<Arc<Generation>>,
     options: DataOptions,
-    cache_bytes: u64,
     /// The size of a full memtable.
     write_buffer_bytes: u64,
     stall_limits: StallLimits,
@@ -85,14 +84,13 @@ impl RocksKvStore {
         let options = options::data(cache_bytes, given)?;
         let write_buffer_bytes = given.size(crate::tuning::WRITE_BUFFER_SIZE)?.unwrap_or(options::WRITE_BUFFER as u64);
         Directory::open(dir, Content::Data, |directory| {
-            Self::open_in(directory, options, cache_bytes as u64, write_buffer_bytes, StallLimits::of(given))
+            Self::open_in(directory, options, write_buffer_bytes, StallLimits::of(given))
         })
     }
 
     fn open_in(
         directory: Directory,
         options: Options,
-        cache_bytes: u64,
         write_buffer_bytes: u64,
         stall_limits: StallLimits,
     ) -> Result<Self> {
@@ -113,7 +111,6 @@ impl RocksKvStore {
         Ok(Self {
             current: RwLock::new(Arc::new(generation)),
             options: DataOptions(options),
-            cache_bytes,
             write_buffer_bytes,
             stall_limits,
             writer: Mutex::new(()),
@@ -230,11 +227,10 @@ impl KvStore for RocksKvStore {
         self.directory.check_files(doing)?;
         let bytes = steps.size_in_bytes() as u64;
         self.admit(&generation, doing, bytes)?;
+        lock(&generation.partitioning).prepare_write(generation.db(), &self.failures, bytes)?;
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        self.failures.accepted(doing, generation.db().write_opt(steps, &options))?;
-        lock(&generation.partitioning).note_write(generation.db(), bytes, self.cache_bytes);
-        Ok(())
+        self.failures.accepted(doing, generation.db().write_opt(steps, &options))
     }
 
     fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes), Error>>) -> Result<(), Error> {

@@ -25,6 +25,7 @@ mod flush;
 mod gaps;
 mod generation;
 mod kv_store;
+mod live_options;
 mod log_database;
 mod log_file;
 mod log_format;

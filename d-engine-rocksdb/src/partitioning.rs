@@ -3,11 +3,16 @@
 //! With partitions, a cache miss reads 4 KiB of a filter or an index instead of all of it, but every lookup takes another step in every
 //! file. A database therefore opens with partitions, and does without them for as long as all filters and indexes easily fit in the cache.
 
+use d_engine_core::Result;
 use rocksdb::DB;
-use rocksdb::properties::{AGGREGATED_TABLE_PROPERTIES, LIVE_SST_FILES_SIZE};
+use rocksdb::properties::{AGGREGATED_TABLE_PROPERTIES, BLOCK_CACHE_CAPACITY, LIVE_SST_FILES_SIZE};
 
-/// The bytes that are written between two decisions. It is half of a default memtable, so the first one precedes the first full file.
-const INTERVAL_BYTES: u64 = 16 << 20;
+use crate::error::Failures;
+use crate::live_options;
+use crate::options::WRITE_BUFFER;
+
+/// The bytes that are written between two decisions. The first one precedes the first full file.
+const INTERVAL_BYTES: u64 = WRITE_BUFFER as u64 / 2;
 /// Whole filters and indexes may take this fraction of the cache.
 const CACHE_DIVISOR: u64 = 8;
 /// Larger databases always use partitions. Measuring them would open too many files, and their files may later meet a smaller cache.
@@ -25,34 +30,34 @@ pub(crate) struct Partitioning {
 }
 
 impl Partitioning {
-    /// Counts a write of `bytes`, and decides again if that is due.
-    ///
-    /// The write must have succeeded. After a failed write to the manifest, a change of options lets RocksDB delete files that the
-    /// manifest may name (`ClearFilesToQuarantine` in `version_set.cc`).
-    pub(crate) fn note_write(&mut self, db: &DB, bytes: u64, cache_bytes: u64) {
+    /// Counts an upcoming write of `bytes`, and decides again if that is due.
+    pub(crate) fn prepare_write(&mut self, db: &DB, failures: &Failures, bytes: u64) -> Result<()> {
         self.written += bytes;
         if self.written < INTERVAL_BYTES {
-            return;
+            return Ok(());
         }
         self.written = 0;
-        let fits = metadata_bytes(db).is_some_and(|bytes| bytes <= cache_bytes / CACHE_DIVISOR);
-        if std::mem::replace(&mut self.is_off, fits) == fits {
-            return;
+        let fits = metadata_fits(db).unwrap_or(false);
+        if self.is_off != fits {
+            live_options::change(
+                db,
+                failures,
+                &[("block_based_table_factory", if fits { WHOLE } else { PARTITIONED })],
+            )?;
+            self.is_off = fits;
         }
-        // The options take effect even if RocksDB cannot write its `OPTIONS` file, which this crate never reads.
-        if let Err(error) = db.set_options(&[("block_based_table_factory", if fits { WHOLE } else { PARTITIONED })]) {
-            tracing::warn!(%error, "failed to save RocksDB's options for filters and indexes");
-        }
+        Ok(())
     }
 }
 
-/// The size of all filters and indexes, or `None` if the database is too large or cannot be measured.
-fn metadata_bytes(db: &DB) -> Option<u64> {
+/// Whether all filters and indexes easily fit in the cache, or `None` if the database is too large or cannot be measured.
+fn metadata_fits(db: &DB) -> Option<bool> {
     if db.property_int_value(LIVE_SST_FILES_SIZE).ok()?? > TABLE_BYTES_MAX {
         return None;
     }
     let properties = db.property_value(AGGREGATED_TABLE_PROPERTIES).ok()??;
-    Some(number(&properties, "filter block size")? + number(&properties, "index block size")?)
+    let bytes = number(&properties, "filter block size")? + number(&properties, "index block size")?;
+    Some(bytes <= db.property_int_value(BLOCK_CACHE_CAPACITY).ok()?? / CACHE_DIVISOR)
 }
 
 /// Finds a number in a list of the form `name=1; other name (details)=2`.
@@ -64,7 +69,7 @@ fn number(properties: &str, name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use d_engine_core::BackendOptions;
-    use rocksdb::properties::BLOCK_CACHE_CAPACITY;
+    use d_engine_core::directory::OpenDirectory;
 
     use super::*;
 
@@ -75,13 +80,14 @@ mod tests {
         let mut options = crate::options::data(cache_bytes as usize, &BackendOptions::default()).unwrap();
         options.create_if_missing(true);
         let db = DB::open(&options, dir.path()).unwrap();
+        let failures = Failures::of(&OpenDirectory::at(dir.path()));
         let mut partitioning = Partitioning::default();
         let partitions =
             || number(&db.property_value(AGGREGATED_TABLE_PROPERTIES).unwrap().unwrap(), "# index partitions");
         // Each file has a filter of 25 kB.
         let mut is_next_file_partitioned = || {
             let before = partitions();
-            partitioning.note_write(&db, INTERVAL_BYTES, cache_bytes);
+            partitioning.prepare_write(&db, &failures, INTERVAL_BYTES).unwrap();
             (0..20_000u64).for_each(|key| db.put(key.to_be_bytes(), "value").unwrap());
             db.flush().unwrap();
             partitions() > before

@@ -4,10 +4,12 @@
 
 use std::sync::Mutex;
 
-use d_engine_core::BackendOptions;
 use d_engine_core::sync::lock;
+use d_engine_core::{BackendOptions, Result};
 use rocksdb::DB;
 
+use crate::error::Failures;
+use crate::live_options;
 use crate::options::LEVEL0_FILES;
 use crate::tuning::{COMPACTION_TRIGGER, SLOWDOWN_TRIGGER, STOP_TRIGGER};
 
@@ -54,17 +56,16 @@ impl Stalls {
     }
 
     /// Lifts the limits, or restores them to `usual`.
-    pub(crate) fn set_lifted(&self, db: &DB, usual: StallLimits, must_lift: bool) {
+    pub(crate) fn set_lifted(&self, db: &DB, failures: &Failures, usual: StallLimits, must_lift: bool) -> Result<()> {
         let mut are_lifted = lock(&self.are_lifted);
-        if std::mem::replace(&mut *are_lifted, must_lift) == must_lift {
-            return;
+        if *are_lifted == must_lift {
+            return Ok(());
         }
         let limits = if must_lift { StallLimits::LIFTED } else { usual };
         let slowdown = limits.slowdown.to_string();
         let stop = limits.stop.to_string();
-        // The options take effect even if RocksDB cannot write its `OPTIONS` file, which this crate never reads.
-        if let Err(error) = db.set_options(&[(SLOWDOWN_TRIGGER, slowdown.as_str()), (STOP_TRIGGER, stop.as_str())]) {
-            tracing::warn!(%error, "failed to save RocksDB's limits on level 0 files");
-        }
+        live_options::change(db, failures, &[(SLOWDOWN_TRIGGER, &slowdown), (STOP_TRIGGER, &stop)])?;
+        *are_lifted = must_lift;
+        Ok(())
     }
 }

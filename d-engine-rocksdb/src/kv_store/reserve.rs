@@ -56,7 +56,7 @@ impl RocksKvStore {
         }
         // Lifted limits return only once level 0 has shrunk, because its compaction may still not fit.
         let files = self.property(db, &num_files_at_level(0))?;
-        generation.stalls.set_lifted(db, self.stall_limits, self.stall_limits.are_near(files));
+        generation.stalls.set_lifted(db, &self.failures, self.stall_limits, self.stall_limits.are_near(files))?;
         Ok((!is_ample).then_some(files))
     }
 
