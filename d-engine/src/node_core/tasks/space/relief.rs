@@ -34,7 +34,7 @@ pub(crate) async fn run(rounds: Rounds, dir: OpenDirectory, sizes: Arc<LogSizes>
     while let Some(node) = rounds.after(INTERVAL).await {
         let room = node.view.space.room();
         must_check_store |= room.level == Level::Short;
-        if must_check_store && has_room_to_reopen(&node, &sizes, room) {
+        if must_check_store && room.level != Level::Short && has_room_to_reopen(&node, &sizes, room) {
             must_check_store = false;
             node.check_store().await;
         }
@@ -129,7 +129,7 @@ fn has_room_to_reopen(node: &NodeCore, sizes: &LogSizes, room: Room) -> bool {
     let (covered, snapshot_bytes) = newest_snapshot(node);
     let source_bytes = snapshot_bytes + sizes.bytes_after(covered);
     let needed = source_bytes.saturating_mul(REOPEN_FACTOR).saturating_add(REOPEN_BYTES);
-    room.level != Level::Short && room.spare.saturating_add(room.headroom) >= needed
+    room.spare.saturating_add(room.headroom) >= needed
 }
 
 impl NodeCore {
