@@ -1,4 +1,4 @@
-//! Holds on the log: the entries that streams of committed entries still need, and their size.
+//! Holds on the log: the entries that streams of committed entries, the backup or a consistency check still need, and their size.
 //!
 //! The event loop collects the lowest hold whenever it publishes the status, and before each purge. Sizes are measured by reading the
 //! held entries in the background. That costs the write path nothing, and also covers entries from before a restart.
@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Mutex;
 
+use d_engine_api::{CheckReport, CheckVerdict};
 use d_engine_core::compat::PopWhen as _;
 use d_engine_raft::{NodeId, Status};
 
@@ -15,6 +16,8 @@ use crate::util::sync::lock;
 
 /// The id of the hold that a node keeps for a backup that has yet to start. No stream has this id.
 pub(crate) const BACKUP_HOLD: u64 = 0;
+/// The id of the hold for the replicas that may settle a dispute. No stream has this id.
+const DISPUTE_HOLD: u64 = u64::MAX;
 const DEFAULT_MAX_BYTES: u64 = 256 << 20;
 /// The bytes that are read at once, and the resolution of the measurement.
 const SPAN_BYTES: usize = 256 << 10;
@@ -75,6 +78,17 @@ impl Holds {
         lock(&self.0).holds.insert(BACKUP_HOLD, Hold { from: 0, max_bytes, is_ignored: false });
     }
 
+    /// Holds the whole log while the replicas differ without a majority and a member is missing. That member can settle the dispute if
+    /// it catches up from the log, but a snapshot would make it a copy of one side.
+    pub(super) fn note_check(&self, check: &CheckReport) {
+        if check.verdict == CheckVerdict::NoMajority && !check.unchecked.is_empty() {
+            let hold = Hold { from: 0, max_bytes: DEFAULT_MAX_BYTES, is_ignored: false };
+            lock(&self.0).holds.entry(DISPUTE_HOLD).or_insert(hold);
+        } else {
+            self.remove(DISPUTE_HOLD);
+        }
+    }
+
     pub(crate) fn remove(&self, id: u64) {
         lock(&self.0).holds.remove(&id);
     }
@@ -101,19 +115,20 @@ impl Holds {
     /// Returns the first index to keep. Holds above their limit are ignored, and so are all holds while the disk is full.
     pub(crate) fn review(&self, node: NodeId) -> Option<u64> {
         let State { holds, applied, is_disk_full, room, spans, .. } = &mut *lock(&self.0);
-        for hold in holds.values_mut() {
+        for (id, hold) in holds.iter_mut() {
             let (from, max_bytes) = (hold.from.max(applied.first), hold.max_bytes);
             let bytes = bytes_from(spans, from);
             let lacks_space = *is_disk_full || bytes > *room;
             let was_ignored = std::mem::replace(&mut hold.is_ignored, lacks_space || bytes > max_bytes);
             if hold.is_ignored && !was_ignored {
                 let why = if lacks_space { "the disk is too full" } else { "it has fallen too far behind" };
+                let holder = if *id == DISPUTE_HOLD { "an unchecked member" } else { "a reader of the committed log" };
                 tracing::warn!(
                     node,
                     from,
                     bytes,
                     max_bytes,
-                    "no longer keeping log entries for a reader of the committed log, because {why}"
+                    "no longer keeping log entries for {holder}, because {why}"
                 );
             }
         }

@@ -42,6 +42,7 @@ impl View {
 
     /// Records a finished check, and an event if it raises or clears an alarm.
     pub(crate) fn note_check(&self, check: CheckReport) {
+        self.holds.note_check(&check);
         let (is_alarm, event) =
             (check.verdict.is_alarm(), NodeEvent::common(check.at_ms, check.to_string(), check.index));
         let before = lock(&self.maintenance).check.replace(check);

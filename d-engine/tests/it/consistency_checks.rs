@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use d_engine::cluster::CheckVerdict::{AnswersDiffer, Diverged, Equal, Incomplete, NoMajority};
 use d_engine::cluster::{CheckReport, CheckVerdict, Operation};
@@ -96,6 +97,26 @@ async fn without_a_majority_no_replica_stops() {
         assert_eq!(verify(&cluster.any()).await, (NoMajority, vec![1, 2, 3], vec![]));
     }
     assert_all_run(&cluster);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_misses_a_dispute_catches_up_from_the_log_and_settles_it() {
+    let (cluster, stores) = key_value_cluster().await;
+    let (leader, correct) = (cluster.node(1).unwrap(), cluster.node(2).unwrap());
+    make_leader(&leader, 1).await;
+    cluster.kill(3).await.unwrap();
+    alter(&stores[&1], "!");
+    assert_eq!(verify(&leader).await, (NoMajority, vec![1, 2], vec![3]));
+    let missed = leader.status().last;
+    let purge = timeout(Duration::from_secs(5), purge_beyond(&leader, missed)).await;
+    assert!(purge.is_err(), "the leader has purged entries that node 3 needs");
+
+    let returned = cluster.restart(3).await.unwrap();
+    eventually(|| returned.get("key")).await;
+    // An automatic check may have found the leader already.
+    assert_ne!(verify(&correct).await.0, NoMajority);
+    assert!(failure_of(&leader).await.contains("differs from the majority"));
+    purge_beyond(&correct, missed).await;
 }
 
 /// Makes node 3 install a snapshot of node 1, which `meanwhile` may alter first.
