@@ -5,10 +5,11 @@ use rocksdb::{DB, ErrorKind, WriteBatch, WriteOptions};
 
 use crate::error::Failures;
 
-/// Applies `options`, or returns the error that has stopped the database.
+/// Applies `options`, unless a probe finds that an error has stopped the database.
 ///
 /// After a failed write to the manifest, a change would let RocksDB delete files that the manifest may name (`ClearFilesToQuarantine`
-/// in `version_set.cc`).
+/// in `version_set.cc`). RocksDB cannot check and change in one step, so the probe misses a failure that follows it, or that a stalled
+/// writer hides.
 pub(crate) fn change(db: &DB, failures: &Failures, options: &[(&str, &str)]) -> Result<()> {
     // The probe must not wait for a compaction, because the change may be what ends that wait.
     let mut probe = WriteOptions::default();

@@ -82,8 +82,7 @@ impl Holds {
     /// it catches up from the log, but a snapshot would make it a copy of one side.
     pub(super) fn note_check(&self, check: &CheckReport) {
         if check.verdict == CheckVerdict::NoMajority && !check.unchecked.is_empty() {
-            let hold = Hold { from: 0, max_bytes: DEFAULT_MAX_BYTES, is_ignored: false };
-            lock(&self.0).holds.entry(DISPUTE_HOLD).or_insert(hold);
+            lock(&self.0).holds.insert(DISPUTE_HOLD, Hold { from: 0, max_bytes: DEFAULT_MAX_BYTES, is_ignored: false });
         } else {
             self.remove(DISPUTE_HOLD);
         }
@@ -132,6 +131,8 @@ impl Holds {
                 );
             }
         }
+        // Once the oldest entries are purged, the rest is of no use to the missing member.
+        holds.retain(|id, hold| *id != DISPUTE_HOLD || !hold.is_ignored);
         holds.values().filter(|hold| !hold.is_ignored).map(|hold| hold.from).min()
     }
 
@@ -215,6 +216,24 @@ mod tests {
         holds.set_room(SPAN_BYTES as u64 / 2);
         assert_eq!(holds.review(1), Some(16));
         lock(&holds.0).is_disk_full = true;
+        assert_eq!(holds.review(1), None);
+    }
+
+    #[test]
+    fn a_dispute_holds_the_log_until_every_member_is_checked_or_room_runs_out() {
+        let holds = holds();
+        let held_after = |verdict, unchecked: &[u64]| {
+            let mut check = CheckReport::default();
+            (check.verdict, check.unchecked) = (verdict, unchecked.to_vec());
+            holds.note_check(&check);
+            holds.review(1)
+        };
+        assert_eq!(held_after(CheckVerdict::Incomplete, &[3]), None);
+        assert_eq!(held_after(CheckVerdict::NoMajority, &[3]), Some(0));
+        assert_eq!(held_after(CheckVerdict::NoMajority, &[]), None);
+        holds.set_room(0);
+        assert_eq!(held_after(CheckVerdict::NoMajority, &[3]), None);
+        holds.set_room(u64::MAX);
         assert_eq!(holds.review(1), None);
     }
 
