@@ -53,9 +53,12 @@ pub(super) const LIMITS: &[Limit] = &[
         name: "a bit flips in one node, and another differs or loses data",
         reason: "no majority can tell which of the remaining states is correct",
         outcome: "checks end with no_majority, a node without data waits and says why, and status and doctor fail",
-        applies: |trial, _| {
-            // The snapshot of a diverged leader makes its receiver differ too.
-            let differing = trial.victims(|accident| accident.harm.is_loss() || accident.needs_snapshot);
+        applies: |trial, repairs| {
+            // The snapshot of a diverged leader makes its receiver differ too. With repair on, a node without its volume rejoins from
+            // that snapshot, because it cannot tell that it has not been emptied.
+            let differing = trial.victims(|accident| {
+                accident.harm.is_loss() || accident.needs_snapshot || repairs && accident.harm == Harm::Hidden
+            });
             (differing.len() > 1 || trial.any(|accident| accident.adds_node))
                 && !trial.harmed(Harm::Diverged).is_empty()
         },
@@ -154,6 +157,15 @@ mod tests {
     fn a_diverged_and_an_emptied_node_need_an_operator_although_a_majority_has_its_data() {
         let limits = Limits::of(&"grown:flipped-state@leader+emptied@follower".parse().unwrap(), true);
         assert!(limits.allow(Operator) && !limits.names().contains(&"a majority loses data"));
+    }
+
+    #[test]
+    fn beside_a_diverged_leader_a_missing_volume_counts_as_lost_but_an_absence_does_not() {
+        let needs_operator = |accident| {
+            let trial = format!("grown:flipped-state@leader+{accident}@follower").parse().unwrap();
+            Limits::of(&trial, true).allow(Operator)
+        };
+        assert_eq!(["missing-volume", "stalled", "killed"].map(needs_operator), [true, false, false]);
     }
 
     #[test]
