@@ -53,12 +53,9 @@ pub(super) const LIMITS: &[Limit] = &[
         name: "a bit flips in one node, and another differs or loses data",
         reason: "no majority can tell which of the remaining states is correct",
         outcome: "checks end with no_majority, a node without data waits and says why, and status and doctor fail",
-        applies: |trial, repairs| {
-            // The snapshot of a diverged leader makes its receiver differ too. With repair on, a node without its volume rejoins from
-            // that snapshot, because it cannot tell that it has not been emptied.
-            let differing = trial.victims(|accident| {
-                accident.harm.is_loss() || accident.needs_snapshot || repairs && accident.harm == Harm::Hidden
-            });
+        applies: |trial, _| {
+            // The snapshot of a diverged leader makes its receiver differ too.
+            let differing = trial.victims(|accident| accident.harm.is_loss() || accident.needs_snapshot);
             (differing.len() > 1 || trial.any(|accident| accident.adds_node))
                 && !trial.harmed(Harm::Diverged).is_empty()
         },
@@ -165,7 +162,7 @@ mod tests {
             let trial = format!("grown:flipped-state@leader+{accident}@follower").parse().unwrap();
             Limits::of(&trial, true).allow(Operator)
         };
-        assert_eq!(["missing-volume", "stalled", "killed"].map(needs_operator), [true, false, false]);
+        assert_eq!(["missing-volume", "mounted-over", "killed"].map(needs_operator), [true, false, false]);
     }
 
     #[test]
