@@ -241,15 +241,15 @@ impl Survey {
     }
 
     /// Requests a consistency check before this node copies a member's state, unless there is nothing to compare or a check
-    /// has just finished. Returns the index after which the check starts.
+    /// has just finished without this node. Returns the index after which the check starts.
     pub(crate) async fn request_check(&self, config: &NodeConfig, cluster: u128) -> Option<u64> {
         const RECENT_MS: u64 = 60_000;
         let leader = self.leader_of(cluster)?;
         let now_ms = d_engine_core::command::unix_time_ms();
-        // A difference may have been that of this node's former state.
+        // A check that compared this node's former state predates its loss, and whatever caused that may have hit another member too.
         let own = Entry::of(config, 0, leader.status()).member();
-        let id = own.map_or(config.presumed_id(), |own| own.node);
-        let check = leader.report.check.as_ref().filter(|check| !check.differing.contains(&id));
+        let check =
+            leader.report.check.as_ref().filter(|check| own.is_none_or(|own| check.unchecked.contains(&own.node)));
         let is_recent = check.is_some_and(|check| check.at_ms.abs_diff(now_ms) < RECENT_MS);
         let working = self.of(cluster).map(Other::status).filter(|status| !status.has_failed());
         if config.repair.check_interval_ms == 0 || is_recent || BTreeSet::from_iter(working.map(|it| it.node)).len() < 2

@@ -28,7 +28,7 @@ pub(super) struct Accident {
     /// Whether the accident needs more than 1 MiB of data, and slow snapshot transfers.
     pub(super) needs_ballast: bool,
     pub(super) needs_tmpfs: bool,
-    /// Whether a victim receives the leader's snapshot, because it falls behind, or rejoins while its volume is missing.
+    /// Whether a victim falls behind, and receives the leader's snapshot.
     pub(super) needs_snapshot: bool,
     /// Whether a new node joins.
     pub(super) adds_node: bool,
@@ -141,7 +141,6 @@ pub(super) const ACCIDENTS: &[Accident] = &[
             Each(|machine| machine.stop().and_then(|()| machine.uncover_volume())).apply(site, nodes)
         }),
         harm: Harm::Hidden,
-        needs_snapshot: true,
         may_exit: true,
         ..PLAIN
     },
@@ -150,7 +149,6 @@ pub(super) const ACCIDENTS: &[Accident] = &[
         begin: Each(|machine| machine.stop().and_then(|()| machine.cover_volume())),
         end: All(|site, nodes| site.let_repairs_finish().and_then(|()| uncover_and_reboot(site, nodes))),
         harm: Harm::Hidden,
-        needs_snapshot: true,
         may_exit: true,
         ..PLAIN
     },

@@ -157,15 +157,6 @@ mod tests {
     }
 
     #[test]
-    fn beside_a_diverged_leader_a_missing_volume_counts_as_lost_but_an_absence_does_not() {
-        let needs_operator = |accident| {
-            let trial = format!("grown:flipped-state@leader+{accident}@follower").parse().unwrap();
-            Limits::of(&trial, true).allow(Operator)
-        };
-        assert_eq!(["missing-volume", "mounted-over", "killed"].map(needs_operator), [true, false, false]);
-    }
-
-    #[test]
     fn with_repair_on_the_loss_of_one_volume_needs_no_operator() {
         let trial = "grown:emptied@leader+killed@follower".parse().unwrap();
         assert_eq!([false, true].map(|repairs| Limits::of(&trial, repairs).allow(Operator)), [true, false]);
