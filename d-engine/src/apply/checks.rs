@@ -16,6 +16,7 @@ use d_engine_core::{
 use d_engine_raft::NodeId;
 
 use super::mark::Mark;
+use crate::config::NodeConfig;
 use crate::damage::origin::Origin;
 use crate::damage::{Damage, is_damage};
 use crate::event_loop::EventLoop;
@@ -30,6 +31,8 @@ const SLEEP_MIN: Duration = Duration::from_millis(5);
 const BUSY_SLOWDOWN: f64 = 3.0;
 /// The interval between two measurements of the memory during a check.
 const MEMORY_INTERVAL: Duration = Duration::from_millis(250);
+/// Hashing counts as stalled after this multiple of the node's stall limit without progress. The check then ends without this replica.
+const STALL_FACTOR: u32 = 5;
 
 /// Owned by the applier.
 pub(crate) struct Checks {
@@ -48,6 +51,7 @@ struct Replica {
     view: Arc<View>,
     events: Weak<EventLoop>,
     bytes_per_s: u64,
+    stall_limit: Duration,
     /// Commands were applied since the hashing thread's last step.
     is_busy: AtomicBool,
     comparison: Mutex<Comparison>,
@@ -64,14 +68,15 @@ struct Comparison {
 
 impl Checks {
     /// Creates the checks of a starting node, whose state machine has applied the entries up to `applied`.
-    pub(crate) fn new(view: &Arc<View>, events: &Arc<EventLoop>, applied: u64, bytes_per_s: u64) -> Self {
+    pub(crate) fn new(view: &Arc<View>, events: &Arc<EventLoop>, applied: u64, config: &NodeConfig) -> Self {
         let (status, view, events) = (view.status(), Arc::clone(view), Arc::downgrade(events));
         Self {
             replica: Arc::new(Replica {
                 node: status.node,
                 view,
                 events,
-                bytes_per_s,
+                bytes_per_s: config.repair.scrub_bytes_per_s,
+                stall_limit: config.stall_limit().saturating_mul(STALL_FACTOR),
                 is_busy: false.into(),
                 comparison: Mutex::default(),
             }),
@@ -96,8 +101,9 @@ impl Checks {
             Ok(Mark::Check) => {
                 let answers = self.answers.replace((entry.index, 0));
                 let is_check = |entry: &Entry| Mark::is_in(entry) && entry.data == Mark::Check.encode();
-                // A replica that catches up would otherwise start, and cancel, every check that it has missed.
-                if !is_replayed && !following.iter().any(is_check) {
+                // A replica that catches up would otherwise start, and cancel, every check that it has missed. Cancelling a stalled
+                // one would block this thread too.
+                if !is_replayed && !following.iter().any(is_check) && !self.replica.view.is_digest_stalled() {
                     self.begin(entry.index, answers, machine);
                 }
             }
@@ -131,6 +137,7 @@ impl Checks {
         if let Some(events) = self.replica.events.upgrade() {
             Origin { copied_from: report.copied_from, index: report.origin_index } = events.journal().origin.get();
         }
+        self.replica.view.expect_digest_progress_by(Instant::now() + self.replica.stall_limit);
         self.replica.view.note_digest(report.clone());
         let begun = guarded(|| {
             let view =
@@ -187,6 +194,7 @@ impl Replica {
             // Do not make up for lost time with a burst.
             due = due.max(now - SLEEP_MIN)
                 + Duration::from_secs_f64(slowdown * bytes as f64 / self.bytes_per_s.max(1) as f64);
+            self.view.expect_digest_progress_by(due + self.stall_limit);
             let pause = Some(due.saturating_duration_since(now)).filter(|pause| *pause >= SLEEP_MIN);
             if cancelled.recv_timeout(pause.unwrap_or_default()) != Err(RecvTimeoutError::Timeout) {
                 return Err(Error::backend("the check was cancelled"));

@@ -188,7 +188,7 @@ async fn run(setup: Setup) -> Started {
         Scrubbed { log: Arc::clone(&log), meta: remembered, machine: Arc::clone(&machine), is_machine_given };
     let stores_here = never_waits.then(|| (Arc::clone(&log), Arc::clone(&meta)));
     let disk = Disk::new(Arc::clone(&log), meta, runtime.clone(), work.clone(), snapshots.clone(), setup.disk_delay);
-    let checks = Checks::new(&view, &events, recovered.applied.at.index, node.config.repair.scrub_bytes_per_s);
+    let checks = Checks::new(&view, &events, recovered.applied.at.index, &node.config);
     let has_restarted = view.status().last.index > 0 || may_rejoin;
     let progress = Progress::new(recovered.applied, &snapshots, node.config.scales_snapshot_entries());
     let log_sizes = progress.sizes();

@@ -1,24 +1,41 @@
 //! The latest results of the node's background work: consistency checks, scrubs and the backup.
 
+use std::time::Instant;
+
 use d_engine_api::{BackupReport, CheckReport, DigestReport, NodeEvent, ScrubReport};
 use d_engine_core::command::unix_time_ms;
 
 use super::View;
 use crate::util::sync::lock;
 
-/// The fields of the same names in [`NodeReport`](d_engine_api::NodeReport).
+/// The public fields are those of the same names in [`NodeReport`](d_engine_api::NodeReport).
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Maintenance {
     pub(crate) digest: Option<DigestReport>,
     pub(crate) check: Option<CheckReport>,
     pub(crate) scrub: Option<ScrubReport>,
     pub(crate) backup: Option<BackupReport>,
+    /// When a running digest counts as stalled, unless it makes progress before.
+    digest_deadline: Option<Instant>,
+}
+
+impl Maintenance {
+    fn is_digest_stalled(&self) -> bool {
+        self.digest.as_ref().is_some_and(|digest| digest.is_running)
+            && self.digest_deadline.is_some_and(|deadline| deadline <= Instant::now())
+    }
 }
 
 impl View {
-    /// Returns the latest results. The backup's lag is computed here, so that it grows while an upload hangs.
+    /// Returns the latest results. The backup's lag and a digest's stall are computed here, because work that hangs cannot report them.
     pub(crate) fn maintenance(&self) -> Maintenance {
         let mut maintenance = lock(&self.maintenance).clone();
+        if maintenance.is_digest_stalled()
+            && let Some(digest) = &mut maintenance.digest
+        {
+            digest.is_running = false;
+            digest.error = Some("reading the state has stalled; check the volume".to_owned());
+        }
         if let Some(backup) = &mut maintenance.backup {
             backup.lag_ms = backup.pending_since_ms.map_or(0, |since| unix_time_ms().saturating_sub(since));
         }
@@ -27,6 +44,14 @@ impl View {
 
     pub(crate) fn note_digest(&self, digest: DigestReport) {
         lock(&self.maintenance).digest = Some(digest);
+    }
+
+    pub(crate) fn expect_digest_progress_by(&self, deadline: Instant) {
+        lock(&self.maintenance).digest_deadline = Some(deadline);
+    }
+
+    pub(crate) fn is_digest_stalled(&self) -> bool {
+        lock(&self.maintenance).is_digest_stalled()
     }
 
     pub(crate) fn unreadable_state(&self) -> Option<(u64, String)> {

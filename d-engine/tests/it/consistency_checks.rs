@@ -24,12 +24,19 @@ use crate::support::{
 
 /// Three nodes with their logs in files, and the state machines that `machine` makes for each id.
 async fn cluster_of<M: StateMachine>(machine: impl Fn(u64) -> M + Send + Sync + 'static) -> Cluster {
+    configured_cluster_of(stable_leader, machine).await
+}
+
+async fn configured_cluster_of<M: StateMachine>(
+    configure: fn(NodeConfig) -> NodeConfig,
+    machine: impl Fn(u64) -> M + Send + Sync + 'static,
+) -> Cluster {
     show_log();
     let id = |directory: &Path| {
         let name = directory.file_name().unwrap().to_str().unwrap();
         name.trim_start_matches(|letter: char| !letter.is_ascii_digit()).parse().unwrap()
     };
-    let cluster = Cluster::builder(3).configure(stable_leader).stores(move |node, directory| {
+    let cluster = Cluster::builder(3).configure(configure).stores(move |node, directory| {
         let log = FileStorageEngine::open(directory.join("log"))?;
         Ok(node.storage_engine(Arc::new(log)).state_machine(Arc::new(machine(id(directory)))))
     });
@@ -286,6 +293,41 @@ async fn a_state_that_cannot_be_read_is_reported_as_damage() {
     assert_eq!(verify(&node).await, (Incomplete, vec![], vec![3]));
     assert!(failure_of(&cluster.node(3).unwrap()).await.contains("damaged data: table 7"));
     assert_eq!(std::fs::read_to_string(cluster.directory(3).join("REPAIR")).unwrap().lines().nth(1), Some("state"));
+}
+
+/// Blocks the scans of a check on one node for as long as the test holds the lock.
+struct Hanging(Option<Arc<tokio::sync::Mutex<()>>>);
+
+impl StoreHooks for Hanging {
+    fn before_scan(&self) -> Result<()> {
+        if let Some(volume) = self.0.as_ref().filter(|_| std::thread::current().name() == Some("kv-digest")) {
+            drop(volume.blocking_lock());
+        }
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_whose_reads_hang_is_unchecked_and_keeps_applying() {
+    let volume = Arc::new(tokio::sync::Mutex::new(()));
+    let shared = Arc::clone(&volume);
+    let machine = move |id| {
+        KvStateMachine::new(HookedStore::new(MemKvStore::new(), Hanging((id == 3).then(|| shared.clone())))).unwrap()
+    };
+    let cluster = configured_cluster_of(|config| config.election_timeout_ms(800, 1_000), machine).await;
+    let (node, stalled) = (cluster.node(1).unwrap(), cluster.node(3).unwrap());
+    eventually(|| node.put("key", "value")).await;
+
+    let hang = volume.lock().await;
+    for _ in 0..2 {
+        assert_eq!(timeout(2 * WITHIN, verify(&node)).await.unwrap(), (Incomplete, vec![], vec![3]));
+    }
+    assert!(stalled.report().digest.unwrap().error.unwrap().contains("stalled"));
+    eventually(|| stalled.get("key")).await;
+
+    drop(hang);
+    until("hashing ends", || stalled.report().digest.unwrap().sha256.is_some()).await;
+    assert_eq!(verify(&node).await, (Equal, vec![], vec![]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -39,7 +39,7 @@ static BACKUP_FAILING: Metric = Metric::count(
 
 impl NodeCore {
     pub(crate) fn add_maintenance(&self, report: &mut NodeReport) {
-        Maintenance { digest: report.digest, check: report.check, scrub: report.scrub, backup: report.backup } =
+        Maintenance { digest: report.digest, check: report.check, scrub: report.scrub, backup: report.backup, .. } =
             self.view.maintenance();
         let repairs = self.events.journal().repairs();
         report.repairs = repairs.into_iter().rev().take(REPAIRS_MAX).map(repair_report).collect();
