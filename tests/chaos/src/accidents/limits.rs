@@ -30,6 +30,7 @@ pub(super) enum Allowance {
 
 use Allowance::{LastWrite, NewCluster, Operator, SecondCluster, WrongValue};
 
+const DISPUTE: &str = "a bit flips in one node, and another differs or loses data";
 const NEEDS_OPERATOR: &str = "status and doctor fail and name the cause";
 
 pub(super) const LIMITS: &[Limit] = &[
@@ -50,7 +51,7 @@ pub(super) const LIMITS: &[Limit] = &[
         allows: &[Operator],
     },
     Limit {
-        name: "a bit flips in one node, and another differs or loses data",
+        name: DISPUTE,
         reason: "no majority can tell which of the remaining states is correct",
         outcome: "checks end with no_majority, a node without data waits and says why, and status and doctor fail",
         applies: |trial, _| {
@@ -109,6 +110,11 @@ pub(super) struct Limits(Vec<&'static Limit>);
 impl Limits {
     pub(super) fn of(trial: &Trial, repairs: bool) -> Self {
         Self(LIMITS.iter().filter(|limit| (limit.applies)(trial, repairs)).collect())
+    }
+
+    /// Adds the row for a node that turns out to need the snapshot of a diverged leader.
+    pub(super) fn add_dispute(&mut self) {
+        self.0.extend(LIMITS.iter().find(|limit| limit.name == DISPUTE));
     }
 
     pub(super) fn allow(&self, allowance: Allowance) -> bool {

@@ -1,5 +1,6 @@
 //! The steps of the accidents that need more than a line. Some check a rule that only they can put to the test.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -30,6 +31,20 @@ pub(super) fn flip_state(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
 /// Stands for the hourly consistency check.
 pub(super) fn check_replicas(site: &mut Site, _: &[Id]) -> io::Result<()> {
     site.let_repairs_finish()?;
+    run_check(site)
+}
+
+/// Runs a check, and returns whether a `diverged` leader has by then purged entries that a follower lacks. Whether it has depends on
+/// the timing of its snapshots. If not, it must keep those entries from now on.
+pub(super) fn is_check_too_late(site: &mut Site, diverged: &BTreeSet<Id>) -> io::Result<bool> {
+    run_check(site)?;
+    let leader = site.leader().filter(|leader| diverged.contains(&leader.node));
+    Ok(leader.is_some_and(|leader| {
+        leader.members.iter().filter_map(|member| member.matched).any(|matched| matched < leader.purged)
+    }))
+}
+
+fn run_check(site: &mut Site) -> io::Result<()> {
     let is_checked = |site: &mut Site| {
         site.call(async |client| client.verify().await).is_some_and(|check| check.verdict != CheckVerdict::Incomplete)
     };

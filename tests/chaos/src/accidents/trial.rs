@@ -8,12 +8,14 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use super::backup;
+use super::catalog::Harm;
 use super::checks::{self, Outcome};
 use super::findings::{Findings, Rule, Violation};
 use super::ledger::Ledger;
 use super::limits::{Allowance, Limits};
 use super::plan::Trial;
 use super::rig::Rig;
+use super::scripts;
 use super::setup;
 use super::site::{Circumstances, Site};
 
@@ -43,12 +45,12 @@ pub(super) struct Run {
 pub(super) fn run(rig: &Rig, trial: &Trial, repairs: bool, without_repair: Option<Outcome>) -> Run {
     let (started, repair) = (Instant::now(), if repairs { "on" } else { "off" });
     let name = format!("{trial}-{}-{repair}", trial.engine.as_deref().unwrap_or("default")).replace(':', "-");
-    let (directory, findings, limits) = (rig.directory.join(name), Findings::default(), Limits::of(trial, repairs));
+    let (directory, findings, mut limits) = (rig.directory.join(name), Findings::default(), Limits::of(trial, repairs));
     let ledger = Ledger::new(findings.clone(), limits.may_diverge(trial));
     let mut omissions = Vec::new();
     let site = Site::new(rig, directory.clone(), circumstances(trial, repairs, &limits), (findings.clone(), ledger));
     let outcome = site.and_then(|mut site| {
-        let outcome = carry_out(&mut site, trial, &limits, without_repair, &directory);
+        let outcome = carry_out(&mut site, trial, &mut limits, without_repair, &directory);
         omissions = std::mem::take(&mut site.omissions);
         outcome
     });
@@ -91,7 +93,7 @@ fn circumstances(trial: &Trial, repairs: bool, limits: &Limits) -> Circumstances
 fn carry_out(
     site: &mut Site,
     trial: &Trial,
-    limits: &Limits,
+    limits: &mut Limits,
     without_repair: Option<Outcome>,
     directory: &Path,
 ) -> io::Result<Outcome> {
@@ -104,6 +106,11 @@ fn carry_out(
     site.pass(DURATION)?;
     if trial.is_contained() {
         checks::containment(site, trial)?;
+    }
+    let diverged = trial.harmed(Harm::Diverged);
+    let has_other_victims = !diverged.is_empty() && trial.victims(|_| true) != diverged;
+    if has_other_victims && !limits.allow(Allowance::Operator) && scripts::is_check_too_late(site, &diverged)? {
+        limits.add_dispute();
     }
     for (position, (accident, place)) in trial.strikes.iter().enumerate() {
         if position > 0 {
