@@ -39,8 +39,9 @@ pub(super) fn check_replicas(site: &mut Site, _: &[Id]) -> io::Result<()> {
 pub(super) fn is_check_too_late(site: &mut Site, diverged: &BTreeSet<Id>) -> io::Result<bool> {
     run_check(site)?;
     let leader = site.leader().filter(|leader| diverged.contains(&leader.node));
+    // A new leader reports 0 until it hears from the follower, which proves nothing.
     Ok(leader.is_some_and(|leader| {
-        leader.members.iter().filter_map(|member| member.matched).any(|matched| matched < leader.purged)
+        leader.members.iter().filter_map(|member| member.matched).any(|matched| (1..leader.purged).contains(&matched))
     }))
 }
 
