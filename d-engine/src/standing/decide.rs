@@ -20,6 +20,7 @@ use d_engine_api::{Hello, MemberStatus, NodeStatus, Operation};
 use d_engine_raft::NodeId;
 
 use super::entry::{self, Entry};
+use super::pending_check::PendingCheck;
 use super::reason::Reason;
 use super::survey::{Other, Survey};
 use super::{Layout, Standing};
@@ -89,6 +90,7 @@ pub(crate) struct Memory {
     /// For how long that incarnation had been silent, and when.
     silence: (Duration, Duration),
     has_requested_check: bool,
+    pub(crate) pending_check: Option<PendingCheck>,
     has_checked_seeds: bool,
     /// The clusters that were reported, each with whether it has called.
     reported: Vec<(u128, bool)>,

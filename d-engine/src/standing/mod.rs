@@ -4,6 +4,7 @@
 
 pub(crate) mod decide;
 mod entry;
+pub(crate) mod pending_check;
 pub(crate) mod reason;
 pub(crate) mod survey;
 

@@ -124,6 +124,8 @@ pub(crate) enum Reason {
          quorum, and restore it as a new cluster"
     )]
     NoAgreement { check: String },
+    #[error("the other members must first finish comparing their states")]
+    CheckPending,
     #[error("its former incarnation must first be silent for {ms} ms")]
     NotSilentYet { ms: u128 },
     #[error("the request to {address} has failed so far: {error}")]

@@ -248,8 +248,8 @@ impl Survey {
         let now_ms = d_engine_core::command::unix_time_ms();
         // A check that compared this node's former state predates its loss, and whatever caused that may have hit another member too.
         let own = Entry::of(config, 0, leader.status()).member();
-        let check =
-            leader.report.check.as_ref().filter(|check| own.is_none_or(|own| check.unchecked.contains(&own.node)));
+        let id = own.map_or(config.presumed_id(), |own| own.node);
+        let check = leader.report.check.as_ref().filter(|check| check.unchecked.contains(&id));
         let is_recent = check.is_some_and(|check| check.at_ms.abs_diff(now_ms) < RECENT_MS);
         let working = self.of(cluster).map(Other::status).filter(|status| !status.has_failed());
         if config.repair.check_interval_ms == 0 || is_recent || BTreeSet::from_iter(working.map(|it| it.node)).len() < 2

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 
-use d_engine::cluster::CheckVerdict::NoMajority;
+use d_engine::cluster::CheckVerdict::{Equal, NoMajority};
 use d_engine::file::{FileKvStore, FileStorageEngine};
 use d_engine::mem::MemKvStore;
 use d_engine::state_machine::Result;
@@ -264,6 +264,35 @@ async fn the_only_correct_replica_neither_stops_for_a_repair_nor_copies_the_othe
         );
         assert!(!root.path().join("1/damaged").exists());
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_its_volume_awaits_a_new_and_slow_check_before_it_replaces_its_directory() {
+    let (root, router, disks) = (tempfile::tempdir().unwrap(), LocalRouter::new(), <[Arc<Disk>; 3]>::default());
+    let start = |id: u64, dir: &str| {
+        let mut config = founder_in_process(id, root.path().join(dir));
+        config.repair.scrub_bytes_per_s = 50_000;
+        on_disk(config, 0, &disks[id as usize - 1]).in_process(&router).start()
+    };
+    let nodes = [start(1, "1").await.unwrap(), start(2, "2").await.unwrap(), start(3, "3").await.unwrap()];
+    for node in &nodes {
+        eventually(|| node.put("key", "value")).await;
+    }
+    assert_eq!(eventually(|| nodes[0].verify()).await.verdict, Equal);
+    let directory_of_3 = || nodes[0].status().members.iter().find(|it| it.node == 3).map(|it| it.incarnation);
+    let former = directory_of_3();
+    nodes[2].shutdown().await.unwrap();
+
+    // Hashing this takes longer than the silence that a rejoin requires.
+    eventually(|| nodes[1].put("large", vec![0; 150_000])).await;
+    let (store, key, mut batch) = (disks[1].state.lock().unwrap().clone(), &b"\x01key"[..], WriteBatch::new());
+    batch.put(key, [&store.get(key).unwrap().unwrap()[..], b"!"].concat());
+    store.write(batch).unwrap();
+
+    let empty = start(3, "empty").await.unwrap();
+    until("the node says why it waits", || empty.status().failure.is_some_and(|why| why.contains("correct state")))
+        .await;
+    assert_eq!(directory_of_3(), former);
 }
 
 #[tokio::test(flavor = "multi_thread")]

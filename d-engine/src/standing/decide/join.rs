@@ -225,6 +225,8 @@ pub(super) fn rejoin<'a>(
         (will_rejoin(me, cause), None)
     } else if memory.silent_for(now) < needed {
         (waiting, None)
+    } else if memory.pending_check.as_mut().is_some_and(|check| check.must_wait(seen, now)) {
+        (will_rejoin(me, Reason::CheckPending), None)
     } else if me.marker != Some(&marker) {
         (waiting, Some(Action::Record(marker)))
     } else {

@@ -13,6 +13,7 @@ use crate::data_dir::{identity_file::Expected, second_cluster};
 use crate::node_core::NodeCore;
 use crate::node_core::tasks::Rounds;
 use crate::standing::decide::{Action, Me, Memory, Phase, decide, must_survey, refused};
+use crate::standing::pending_check::PendingCheck;
 use crate::standing::reason::Reason;
 use crate::standing::survey::{Others, Survey, listen_for};
 use crate::standing::{Layout, Standing};
@@ -123,7 +124,9 @@ impl Task {
                 return seen.confirmed.is_some();
             }
             (Some(Action::RequestCheck), _) => {
-                seen.request_check(&node.config, memory.cluster.unwrap_or(node.view.status().identity.cluster)).await;
+                let cluster = memory.cluster.unwrap_or(node.view.status().identity.cluster);
+                let after = seen.request_check(&node.config, cluster).await;
+                memory.pending_check = after.map(|after| PendingCheck::new(after, node.config.request_timeout(), now));
                 return true;
             }
             (Some(Action::Warn(why)), _) => {
