@@ -33,6 +33,8 @@ const BUSY_SLOWDOWN: f64 = 3.0;
 const MEMORY_INTERVAL: Duration = Duration::from_millis(250);
 /// Hashing counts as stalled after this multiple of the node's stall limit without progress. The check then ends without this replica.
 const STALL_FACTOR: u32 = 5;
+/// A read that returns after all may only have been slow, as when it skips many deleted records. Later checks wait this many times longer.
+const STALL_BACKOFF: u32 = 4;
 
 /// Owned by the applier.
 pub(crate) struct Checks {
@@ -51,7 +53,7 @@ struct Replica {
     view: Arc<View>,
     events: Weak<EventLoop>,
     bytes_per_s: u64,
-    stall_limit: Duration,
+    stall_limit: Mutex<Duration>,
     /// Commands were applied since the hashing thread's last step.
     is_busy: AtomicBool,
     comparison: Mutex<Comparison>,
@@ -76,7 +78,7 @@ impl Checks {
                 view,
                 events,
                 bytes_per_s: config.repair.scrub_bytes_per_s,
-                stall_limit: config.stall_limit().saturating_mul(STALL_FACTOR),
+                stall_limit: Mutex::new(config.stall_limit().saturating_mul(STALL_FACTOR)),
                 is_busy: false.into(),
                 comparison: Mutex::default(),
             }),
@@ -137,7 +139,7 @@ impl Checks {
         if let Some(events) = self.replica.events.upgrade() {
             Origin { copied_from: report.copied_from, index: report.origin_index } = events.journal().origin.get();
         }
-        self.replica.view.expect_digest_progress_by(Instant::now() + self.replica.stall_limit);
+        self.replica.expect_progress_after(Instant::now());
         self.replica.view.note_digest(report.clone());
         let begun = guarded(|| {
             let view =
@@ -178,6 +180,11 @@ impl Drop for Checks {
 }
 
 impl Replica {
+    fn expect_progress_after(&self, start: Instant) {
+        let limit = *lock(&self.stall_limit);
+        self.view.expect_digest_progress_by(start + limit);
+    }
+
     /// Hashes the view at the limited rate. `memory_bytes` is the size of a state that is kept in memory.
     fn hash(
         &self,
@@ -189,12 +196,17 @@ impl Replica {
         let is_above = |percent: u64| memory_bytes.is_some_and(|bytes| memory::is_above(percent, bytes));
         let ceiling = memory_ceiling(is_above, release_free_memory);
         view.digest(&mut |bytes| {
+            if self.view.is_digest_stalled() {
+                return Err(Error::backend(
+                    "the check was cancelled, because a read took too long; the next one waits longer",
+                ));
+            }
             let now = Instant::now();
             let slowdown = if self.is_busy.swap(false, Ordering::Relaxed) { BUSY_SLOWDOWN } else { 1.0 };
             // Do not make up for lost time with a burst.
             due = due.max(now - SLEEP_MIN)
                 + Duration::from_secs_f64(slowdown * bytes as f64 / self.bytes_per_s.max(1) as f64);
-            self.view.expect_digest_progress_by(due + self.stall_limit);
+            self.expect_progress_after(due);
             let pause = Some(due.saturating_duration_since(now)).filter(|pause| *pause >= SLEEP_MIN);
             if cancelled.recv_timeout(pause.unwrap_or_default()) != Err(RecvTimeoutError::Timeout) {
                 return Err(Error::backend("the check was cancelled"));
@@ -211,6 +223,9 @@ impl Replica {
 
     /// Publishes this replica's measurement.
     fn finish(&self, mut report: DigestReport, digest: Result<StateDigest>) {
+        if self.view.is_digest_stalled() {
+            *lock(&self.stall_limit) *= STALL_BACKOFF;
+        }
         let (index, unreadable) = (report.index, &self.view.unreadable_state);
         report.is_running = false;
         match &digest {

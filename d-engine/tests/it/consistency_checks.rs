@@ -308,7 +308,7 @@ impl StoreHooks for Hanging {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_whose_reads_hang_is_unchecked_and_keeps_applying() {
+async fn a_replica_whose_reads_hang_is_unchecked_and_keeps_applying_and_one_that_is_only_slow_is_checked_later() {
     let volume = Arc::new(tokio::sync::Mutex::new(()));
     let shared = Arc::clone(&volume);
     let machine = move |id| {
@@ -320,14 +320,20 @@ async fn a_replica_whose_reads_hang_is_unchecked_and_keeps_applying() {
 
     let hang = volume.lock().await;
     for _ in 0..2 {
-        assert_eq!(timeout(2 * WITHIN, verify(&node)).await.unwrap(), (Incomplete, vec![], vec![3]));
+        assert_eq!(verify(&node).await, (Incomplete, vec![], vec![3]));
     }
     assert!(stalled.report().digest.unwrap().error.unwrap().contains("stalled"));
     eventually(|| stalled.get("key")).await;
 
     drop(hang);
-    until("hashing ends", || stalled.report().digest.unwrap().sha256.is_some()).await;
-    assert_eq!(verify(&node).await, (Equal, vec![], vec![]));
+    until("hashing ends", || stalled.report().digest.unwrap().error.unwrap().contains("waits longer")).await;
+
+    let hang = volume.lock().await;
+    let outlast_the_first_limit = async {
+        tokio::time::sleep(Duration::from_secs(23)).await;
+        drop(hang);
+    };
+    assert_eq!(tokio::join!(verify(&node), outlast_the_first_limit).0, (Equal, vec![], vec![]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
