@@ -263,6 +263,8 @@ async fn a_voter_that_is_emptied_while_it_rejoins_votes_again_after_all_nodes_ha
 async fn a_former_voter_that_was_added_back_as_a_learner_stays_one_when_it_is_emptied() {
     let (three, mut nodes) = Three::start(true).await;
     three.supersede_third(&mut nodes).await;
+    // Until then, the node's own request for its promotion may be in flight, and would race with the next two operations.
+    until("the first repair is complete", || three.places.directory(3).join("REPAIRS").exists()).await;
     operate(&nodes[0], Operation::Remove { node: 3 }).await;
     let address = three.places.address(3).to_owned();
     operate(&nodes[0], Operation::AddLearner { node: 3, address, promote: false }).await;
