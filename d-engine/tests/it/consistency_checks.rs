@@ -11,14 +11,14 @@ use d_engine::cluster::{CheckReport, CheckVerdict, Operation};
 use d_engine::file::FileStorageEngine;
 use d_engine::mem::MemKvStore;
 use d_engine::state_machine::{Bytes, InMemory, InMemoryState, Result, StateDigest};
-use d_engine::storage::{Error, KvStore as _, WriteBatch};
+use d_engine::storage::{Error, KvStore as _};
 use d_engine::testing::Cluster;
 use d_engine::{Client, ClientOptions, KvStateMachine, Node, NodeConfig, StateMachine};
 use tokio::time::timeout;
 
 use crate::support::hooked::{HookedStore, StoreHooks};
 use crate::support::{
-    OverTcp, WITHIN, builder, eventually, in_memory, make_leader, purge_beyond, ready, show_log, shut_down,
+    OverTcp, WITHIN, alter, builder, eventually, in_memory, make_leader, purge_beyond, ready, show_log, shut_down,
     stable_leader, until,
 };
 
@@ -52,13 +52,6 @@ async fn key_value_cluster() -> (Cluster, BTreeMap<u64, MemKvStore>) {
     eventually(|| node.put("key", "value")).await;
     cluster.wait_until_caught_up().await.unwrap();
     (cluster, stores)
-}
-
-/// Changes the value behind the state machine's back.
-fn alter(store: &MemKvStore, suffix: &str) {
-    let mut batch = WriteBatch::new();
-    batch.put(&b"\x01key"[..], [&store.get(b"\x01key").unwrap().unwrap()[..], suffix.as_bytes()].concat());
-    store.write(batch).unwrap();
 }
 
 async fn verify(node: &Node) -> (CheckVerdict, Vec<u64>, Vec<u64>) {

@@ -9,12 +9,12 @@ use d_engine::cluster::CheckVerdict::{Equal, NoMajority};
 use d_engine::file::{FileKvStore, FileStorageEngine};
 use d_engine::mem::MemKvStore;
 use d_engine::state_machine::Result;
-use d_engine::storage::{Error, HardState, KvStore as _, MetaStore, StorageEngine as _, WriteBatch};
+use d_engine::storage::{Error, HardState, MetaStore, StorageEngine as _};
 use d_engine::{KvStateMachine, LocalRouter, Node, NodeBuilder, NodeConfig, StartupError};
 
 use crate::support::faulty::{Fault, FaultyEngine, Step};
 use crate::support::hooked::{HookedStore, StoreHooks};
-use crate::support::{builder, eventually, founder_in_process, ready, shut_down, until};
+use crate::support::{alter, builder, eventually, founder_in_process, ready, shut_down, until};
 
 /// More failures than a test has time for.
 const LASTING: u64 = u64::MAX / 2;
@@ -230,10 +230,8 @@ async fn the_only_correct_replica_neither_stops_for_a_repair_nor_copies_the_othe
     };
     // Node 1 is correct, node 2 diverges, and node 3 copies node 2.
     nodes.pop().unwrap().shutdown().await.unwrap();
-    let (store, key, mut batch) = (disks[1].state.lock().unwrap().clone(), &b"\x01key"[..], WriteBatch::new());
     eventually(|| nodes[1].get("key")).await;
-    batch.put(key, [&store.get(key).unwrap().unwrap()[..], b"!"].concat());
-    store.write(batch).unwrap();
+    alter(&disks[1].state.lock().unwrap(), "!");
     let correct = nodes.remove(0);
     correct.shutdown().await.unwrap();
     drop(correct);
@@ -285,9 +283,7 @@ async fn a_node_without_its_volume_awaits_a_new_and_slow_check_before_it_replace
 
     // Hashing this takes longer than the silence that a rejoin requires.
     eventually(|| nodes[1].put("large", vec![0; 150_000])).await;
-    let (store, key, mut batch) = (disks[1].state.lock().unwrap().clone(), &b"\x01key"[..], WriteBatch::new());
-    batch.put(key, [&store.get(key).unwrap().unwrap()[..], b"!"].concat());
-    store.write(batch).unwrap();
+    alter(&disks[1].state.lock().unwrap(), "!");
 
     let empty = start(3, "empty").await.unwrap();
     until("the node says why it waits", || empty.status().failure.is_some_and(|why| why.contains("correct state")))

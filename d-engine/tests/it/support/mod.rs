@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use d_engine::mem::{MemKvStore, MemStorageEngine};
+use d_engine::storage::{KvStore as _, WriteBatch};
 use d_engine::{
     Client, ClientError, ClientOptions, KvStateMachine, MembershipError, Node, NodeBuilder, NodeConfig, Reason,
 };
@@ -38,6 +39,13 @@ pub fn stable_leader(config: NodeConfig) -> NodeConfig {
 pub fn builder(config: NodeConfig) -> NodeBuilder {
     show_log();
     Node::builder(config)
+}
+
+/// Appends `suffix` to the value of the key `key`, behind the state machine's back.
+pub fn alter(store: &MemKvStore, suffix: &str) {
+    let mut batch = WriteBatch::new();
+    batch.put(&b"\x01key"[..], [&store.get(b"\x01key").unwrap().unwrap()[..], suffix.as_bytes()].concat());
+    store.write(batch).unwrap();
 }
 
 /// Memory storage and the key-value machine.
