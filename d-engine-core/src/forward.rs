@@ -121,6 +121,9 @@ macro_rules! forward_kv_properties {
         fn store_metrics(&self) -> Vec<$crate::StoreMetric> {
             self.$field.store_metrics()
         }
+        fn has_durable_state(&self) -> bool {
+            self.$field.has_durable_state()
+        }
         fn checkpoints(&self) -> Option<&dyn $crate::Checkpoints> {
             self.$field.checkpoints()
         }

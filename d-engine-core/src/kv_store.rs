@@ -260,7 +260,14 @@ pub trait KvStore: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Returns the store's support for cheap copies, which the node uses as snapshots if `snapshot.checkpoints` is set.
+    /// Return true to promise that a flush is cheap, and that the store never needs to be rebuilt after a crash. With
+    /// `snapshot.checkpoints`, the node then [keeps no copy](crate::StateMachine::has_durable_state) of the data. The default is
+    /// true for a store with [checkpoints](KvStore::checkpoints).
+    fn has_durable_state(&self) -> bool {
+        self.checkpoints().is_some()
+    }
+
+    /// Returns the store's support for cheap copies. With `snapshot.checkpoints`, the node keeps one to rebuild a lost store.
     fn checkpoints(&self) -> Option<&dyn Checkpoints> {
         None
     }

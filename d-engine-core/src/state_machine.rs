@@ -88,6 +88,7 @@ pub const UNNAMED_MACHINE: &str = "custom";
 /// | Requests | [`read_at`](Self::read_at), [`get`](Self::get), [`get_bytes`](Self::get_bytes), [`check_command`](Self::check_command), [`watch`](Self::watch), [`end_watches`](Self::end_watches) |
 /// | Timed commands | [`leadership`](Self::leadership), [`due`](Self::due) |
 /// | Speed | [`never_waits`](Self::never_waits), [`begin_snapshot`](Self::begin_snapshot) |
+/// | A database of its own | [`has_durable_state`](Self::has_durable_state), [`save_checkpoint`](Self::save_checkpoint) |
 /// | Finding damage | [`begin_digest`](Self::begin_digest), [`scrub`](Self::scrub) |
 /// | Monitoring | [`store_metrics`](Self::store_metrics) |
 /// | Wrapping another state machine | [`wrapped`](Self::wrapped) |
@@ -128,17 +129,28 @@ pub trait StateMachine: Send + Sync + 'static {
     /// state belongs to a different log.
     fn last_applied(&self) -> LogId;
 
-    /// Writes a snapshot of the current state into `dir` and returns its checksum, which covers every byte and is never zero.
+    /// Writes a snapshot of the current state into `dir` and returns its checksum, which is never zero.
     /// Must return an error if `last_included` is not [`last_applied`].
     ///
-    /// A snapshot is a single file with any name. Additional files in `dir` whose names start with `local-` are not sent to other
-    /// nodes. They are available next to the snapshot when this node starts from it.
+    /// | `dir` holds | [`apply_snapshot_from_file`](Self::apply_snapshot_from_file) gets | The checksum covers |
+    /// |---|---|---|
+    /// | One file, with any name | That file | Every byte |
+    /// | Several files, or a subdirectory | A directory with the same contents | At least the names and sizes; the node hashes the contents |
+    ///
+    /// The files may be hard links into a live database, provided that it never changes them. The node does not copy them or write to
+    /// them. Symbolic links are refused.
+    ///
+    /// Entries of `dir` whose names start with `local-` do not count, and are not sent to other nodes. They are available next to
+    /// the snapshot when this node starts from it.
     ///
     /// [`last_applied`]: StateMachine::last_applied
     async fn generate_snapshot_data(&self, dir: PathBuf, last_included: LogId) -> Result<SnapshotChecksum, Error>;
 
-    /// Verifies the snapshot's length, format and checksum, then replaces the whole state atomically and durably. An invalid file
-    /// must leave the old state intact.
+    /// Verifies the snapshot's length, format and checksum, then replaces the whole state atomically and durably. An invalid
+    /// snapshot must leave the old state intact.
+    ///
+    /// `path` is a file or a directory, depending on what [was written](Self::generate_snapshot_data). It belongs to the node, so do
+    /// not change or move anything in it. To avoid a copy, hard-link the files that your database never changes.
     async fn apply_snapshot_from_file(&self, metadata: &SnapshotMetadata, path: PathBuf) -> Result<(), Error>;
 
     // Optional.
@@ -146,12 +158,14 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Returns the state machine that this one wraps. It must return the same one on every call.
     ///
     /// A wrapper implements the required methods and this one. The other methods then forward to the wrapped state machine by
-    /// default, including those that later versions add. Five do not, because they would bypass the wrapper:
+    /// default, including those that later versions add. These do not, because they would bypass the wrapper:
     ///
     /// | Method | Forward it yourself, for speed, if the wrapper |
     /// |---|---|
     /// | [`never_waits`](Self::never_waits) | does not block in `apply` or in reads |
     /// | [`begin_snapshot`](Self::begin_snapshot) | adds nothing to snapshots |
+    /// | [`has_durable_state`](Self::has_durable_state) | has no state of its own, or makes it durable in `flush` |
+    /// | [`save_checkpoint`](Self::save_checkpoint) | adds nothing to snapshots |
     /// | `reload_snapshot` (hidden) | adds nothing to snapshots |
     /// | [`get_bytes`](Self::get_bytes) | does not override `get` |
     /// | `answer` (hidden) | does not override `read_at` |
@@ -189,13 +203,32 @@ pub trait StateMachine: Send + Sync + 'static {
         self.wrapped().map_or(Ok(()), StateMachine::stop)
     }
 
-    /// Makes the state durable. This may cost O(state), because it is called at shutdown and by policy, never per chunk. The
-    /// default does nothing, which suits a state machine that is in memory or is durable when [`apply`](StateMachine::apply)
-    /// returns.
+    /// Makes the state durable. This may cost O(state), because it is called at shutdown and before a purge of the log, never
+    /// per chunk. The default does nothing, which suits a state machine that is in memory or is durable when
+    /// [`apply`](StateMachine::apply) returns.
     ///
     /// It can run on another thread during a write or another flush. A write that overlaps it must be covered by the next flush.
     fn flush(&self) -> Result<(), Error> {
         self.wrapped().map_or(Ok(()), StateMachine::flush)
+    }
+
+    /// Return true to promise that the state survives a restart, and that after a power cut it includes every entry that was applied
+    /// before the last successful [`flush`](Self::flush) began. The result must not change while the node runs.
+    ///
+    /// The node then keeps no copy of the state. It flushes, records the position, and purges the log. It asks for a snapshot only
+    /// for a peer, an archive or a backup. If the state is lost or rolled back, the node needs a peer or a backup.
+    fn has_durable_state(&self) -> bool {
+        false
+    }
+
+    /// Like [`generate_snapshot_data`](Self::generate_snapshot_data), but saves only hard links to a
+    /// [durable state](Self::has_durable_state), and takes milliseconds. No entries are applied during this call.
+    ///
+    /// The node keeps them with the position that it records, and never sends them. It passes them to
+    /// [`apply_snapshot_from_file`](Self::apply_snapshot_from_file) to rebuild a lost state without a peer. The default returns
+    /// `Unsupported`, and the node then records only the position.
+    fn save_checkpoint(&self, _dir: &Path) -> Result<SnapshotChecksum, Error> {
+        Err(Error::unsupported("this state machine has no checkpoints (StateMachine::save_checkpoint)"))
     }
 
     /// Evaluates a query at one point in time, and returns the response with the id of the last entry that it reflects. May block,
@@ -355,7 +388,7 @@ pub trait StateMachine: Send + Sync + 'static {
 
     /// Frees the memory and disk space that deleted data still occupies. The node calls this on a background thread, while
     /// entries are being applied, once [`KeyValueCounts::data_bytes`] has fallen by more than half, or data was deleted while the
-    /// disk is nearly full. A key-value store that keeps its data on disk also gets the call after each snapshot. It may cost O(state).
+    /// disk is nearly full. It may cost O(state).
     #[doc(hidden)]
     fn release_space(&self) -> Result<(), Error> {
         self.wrapped().map_or(Ok(()), StateMachine::release_space)
@@ -372,13 +405,6 @@ pub trait StateMachine: Send + Sync + 'static {
     #[doc(hidden)]
     fn is_key_value(&self) -> bool {
         self.wrapped().is_some_and(StateMachine::is_key_value) && self.machine_name() == Some(KEY_VALUE_MACHINE)
-    }
-
-    /// Like [`generate_snapshot_data`](Self::generate_snapshot_data), but the file only names a [checkpoint](crate::Checkpoints)
-    /// next to it. It is not forwarded, because a wrapper may add to snapshots.
-    #[doc(hidden)]
-    fn save_checkpoint(&self, _dir: &Path) -> Result<SnapshotChecksum, Error> {
-        Err(Error::unsupported("only the built-in state machine has checkpoints"))
     }
 
     /// Returns the cluster that the stored state belongs to, if the state records one.
@@ -530,6 +556,16 @@ pub trait SnapshotView: Send {
 
     /// Writes the snapshot into `dir`, syncs it, and returns its checksum.
     fn write(self: Box<Self>, dir: &Path) -> Result<SnapshotChecksum, Error>;
+
+    /// Like [`write`](Self::write), which the default calls, but returns an error soon after `is_cancelled` returns true. The node
+    /// calls this method. Implement it if writing takes more than a few seconds, so that a shutdown need not wait.
+    fn write_cancellable(
+        self: Box<Self>,
+        dir: &Path,
+        _is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<SnapshotChecksum, Error> {
+        self.write(dir)
+    }
 
     /// Returns whether the checksum is the SHA-256 of the whole file, which the node then need not compute again.
     #[doc(hidden)]

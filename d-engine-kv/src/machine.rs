@@ -332,6 +332,10 @@ impl StateMachine for KvStateMachine {
         digest::begin(self.shared.store.clone(), Arc::clone(&self.undo.is_full)).map(Some)
     }
 
+    fn has_durable_state(&self) -> bool {
+        self.shared.store.has_durable_state()
+    }
+
     fn save_checkpoint(&self, dir: &Path) -> Result<SnapshotChecksum, Error> {
         replica::save_checkpoint(&self.shared, &self.writer, dir)
     }

@@ -25,7 +25,7 @@ async fn of_the_log_and_the_hard_state() {
 async fn of_a_key_value_store_and_its_views() {
     kv_laws::random_histories_match_the_model(&InDirectory::<Spies>::new()).await.unwrap();
     kv_laws::a_checkpoint_keeps_its_contents(&InDirectory::<Spies>::new()).await.unwrap();
-    assert_eq!([uncalled("kv_store.rs", "KvStore"), uncalled("kv_store.rs", "KvView")], ["", ""]);
+    assert_eq!([uncalled("kv_store.rs", "KvStore"), uncalled("kv_store.rs", "KvView")], ["has_durable_state", ""]);
 }
 
 #[tokio::test]
@@ -33,7 +33,7 @@ async fn of_a_state_machine() {
     machine_laws::random_histories_match_the_model(&Spies).await.unwrap();
     // The default `apply` calls the first. The next five are internal to the built-in store. A node calls the next two
     // only if `last_applied` lags, and never the others.
-    let expected = "apply_chunk save_checkpoint recorded_cluster set_cluster app_runtime built_in update_last_applied persist_last_applied \
+    let expected = "apply_chunk has_durable_state save_checkpoint recorded_cluster set_cluster app_runtime built_in update_last_applied persist_last_applied \
         is_empty snapshot_metadata entry_term update_last_snapshot_metadata persist_last_snapshot_metadata \
         save_hard_state flush_async";
     assert_eq!(uncalled("state_machine.rs", "StateMachine"), expected);
