@@ -31,7 +31,7 @@ sections! {
         id: NodeId = 1, PLAIN.from(1);
         /// Directory in which the node stores its data.
         ///
-        /// If an application supplies its own stores, the node uses this directory only for snapshots, in the subdirectory `snapshots`.
+        /// If an application supplies its own stores, the node uses this directory only for snapshots and markers.
         /// With in-memory storage, the directory is not used.
         data_dir: PathBuf = PathBuf::from("data");
         /// File outside the data volume in which the node records the ID of its cluster.
