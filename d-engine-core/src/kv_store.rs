@@ -261,10 +261,9 @@ pub trait KvStore: Send + Sync + 'static {
     }
 
     /// Return true to promise that a flush is cheap, and that the store never needs to be rebuilt after a crash. With
-    /// `snapshot.checkpoints`, the node then [keeps no copy](crate::StateMachine::has_durable_state) of the data. The default is
-    /// true for a store with [checkpoints](KvStore::checkpoints).
+    /// `snapshot.checkpoints`, the node then [keeps no copy](crate::StateMachine::has_durable_state) of the data.
     fn has_durable_state(&self) -> bool {
-        self.checkpoints().is_some()
+        false
     }
 
     /// Returns the store's support for cheap copies. With `snapshot.checkpoints`, the node keeps one to rebuild a lost store.

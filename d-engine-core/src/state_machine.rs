@@ -224,7 +224,7 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Like [`generate_snapshot_data`](Self::generate_snapshot_data), but saves only hard links to a
     /// [durable state](Self::has_durable_state), and takes milliseconds. No entries are applied during this call.
     ///
-    /// The node keeps them with the position that it records, and never sends them. It passes them to
+    /// The node keeps them with the position that it records, and never sends them. It passes them, as a directory, to
     /// [`apply_snapshot_from_file`](Self::apply_snapshot_from_file) to rebuild a lost state without a peer. The default returns
     /// `Unsupported`, and the node then records only the position.
     fn save_checkpoint(&self, _dir: &Path) -> Result<SnapshotChecksum, Error> {

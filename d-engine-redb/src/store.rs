@@ -107,6 +107,10 @@ impl KvStore for RedbKvStore {
         self.commits.current().frozen.is_some()
     }
 
+    fn has_durable_state(&self) -> bool {
+        true
+    }
+
     fn flush(&self) -> Result<()> {
         self.commits.flush()
     }

@@ -195,6 +195,10 @@ impl KvStore for RocksKvStore {
         self.look(|view| view.scan_within(range, limit, bytes, direction))
     }
 
+    fn has_durable_state(&self) -> bool {
+        true
+    }
+
     fn checkpoints(&self) -> Option<&dyn Checkpoints> {
         Some(self)
     }

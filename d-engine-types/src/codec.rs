@@ -88,7 +88,7 @@ impl<'a> Reader<'a> {
         if self.rest.is_empty() {
             return Ok(());
         }
-        Err(Error::corrupt(format!("{}: {} bytes too many", self.subject, self.rest.len())))
+        Err(Error::corrupt(format!("{}: {} trailing bytes", self.subject, self.rest.len())))
     }
 }
 

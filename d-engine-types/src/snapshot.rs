@@ -24,6 +24,10 @@
 //! The position and size of the magic bytes, version and checksum in the header never change, so a reader can distinguish a newer
 //! version from corruption.
 
+#[doc(hidden)]
+pub mod local;
+#[doc(hidden)]
+pub mod manifest;
 mod reader;
 mod section;
 mod steady;

@@ -24,21 +24,25 @@ pub struct SnapshotMetadata {
     pub cluster: u128,
     /// The Raft group within the cluster. Currently always 0.
     pub group: u64,
+    /// Whether the snapshot is a directory. Its `size` then includes the node's own bookkeeping, so a state machine must not check it.
+    pub is_directory: bool,
 }
 
 const VERSION: u8 = 1;
+/// The version for a directory. The fields are the same, but 0.3.4 and earlier must refuse the snapshot instead of taking it for a file.
+const DIRECTORY_VERSION: u8 = 2;
 
 impl SnapshotMetadata {
     /// Creates the metadata for a snapshot file.
     pub fn new(last_included: LogId, membership: Membership, checksum: SnapshotChecksum, size: u64) -> Self {
         let cluster = membership.cluster;
-        Self { last_included, membership, checksum, size, cluster, group: 0 }
+        Self { last_included, membership, checksum, size, cluster, group: 0, is_directory: false }
     }
 
     /// Encodes the value with a version and a checksum.
     pub fn encode(&self) -> Bytes {
         let mut out = vec![0u8; 4];
-        out.push(VERSION);
+        out.push(if self.is_directory { DIRECTORY_VERSION } else { VERSION });
         out.extend_from_slice(&self.last_included.term.to_le_bytes());
         out.extend_from_slice(&self.last_included.index.to_le_bytes());
         out.extend_from_slice(self.checksum.as_ref());
@@ -56,7 +60,8 @@ impl SnapshotMetadata {
     /// # Errors
     /// Returns `Corrupt` for malformed bytes and `Unsupported` for a newer version.
     pub fn decode(bytes: &[u8]) -> Result<Self> {
-        let mut reader = unseal(bytes, "snapshot metadata", VERSION)?;
+        let is_directory = bytes.get(4) == Some(&DIRECTORY_VERSION);
+        let mut reader = unseal(bytes, "snapshot metadata", if is_directory { DIRECTORY_VERSION } else { VERSION })?;
         let term = reader.u64()?;
         let last_included = LogId::new(term, reader.u64()?);
         let mut checksum = [0; 32];
@@ -64,7 +69,15 @@ impl SnapshotMetadata {
         let (size, cluster, group) = (reader.u64()?, reader.u128()?, reader.u64()?);
         let membership = Membership::decode(reader.bytes()?)?;
         reader.finish()?;
-        Ok(Self { last_included, membership, checksum: SnapshotChecksum::new(checksum), size, cluster, group })
+        Ok(Self {
+            last_included,
+            membership,
+            checksum: SnapshotChecksum::new(checksum),
+            size,
+            cluster,
+            group,
+            is_directory,
+        })
     }
 }
 
@@ -123,6 +136,14 @@ mod tests {
     }
 
     #[test]
+    fn a_directory_differs_only_in_its_version() {
+        let directory = SnapshotMetadata { is_directory: true, ..metadata() };
+        let bytes = directory.encode();
+        assert_eq!(bytes[4..], [&[2], &metadata().encode()[5..]].concat());
+        assert_eq!(SnapshotMetadata::decode(&bytes).unwrap(), directory);
+    }
+
+    #[test]
     fn every_damaged_byte_is_noticed_and_a_newer_version_named() {
         let bytes = metadata().encode();
         for place in 0..bytes.len() {
@@ -132,7 +153,7 @@ mod tests {
             assert!(SnapshotMetadata::decode(&bytes[..place]).is_err(), "cut at {place}");
         }
         let mut newer = bytes.to_vec();
-        newer[4] = 2;
+        newer[4] = 3;
         let newer = seal(newer);
         assert!(matches!(SnapshotMetadata::decode(&newer), Err(Error::Unsupported { .. })));
     }

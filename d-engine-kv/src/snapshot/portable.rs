@@ -10,8 +10,10 @@ use std::fs::{self, File};
 use std::io::{BufWriter, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_core::directory::{create_file, sync_dir};
@@ -48,6 +50,7 @@ pub(crate) fn write(
     book: &Bookkeeping,
     dir: &Path,
     compression: SnapshotCompression,
+    is_cancelled: &AtomicBool,
 ) -> Result<SnapshotChecksum> {
     let path = dir.join(SNAPSHOT_FILE);
     let unfinished = path.with_extension("unfinished");
@@ -58,6 +61,9 @@ pub(crate) fn write(
     let mut writer = SnapshotWriter::new(output, header)?.with_compression(compression);
     let mut keys = 0;
     replicated::each_pair(view, &mut |key, value| {
+        if is_cancelled.load(Ordering::Relaxed) {
+            return Err(Error::backend("the snapshot was cancelled"));
+        }
         keys += u64::from(is_user_key(&key));
         writer.push(&key, &value)
     })?;
@@ -287,16 +293,16 @@ pub(crate) fn begin(
     history: Option<History>,
 ) -> Result<Option<Box<dyn SnapshotView>>> {
     let (opened, has_opened) = sync_channel::<LogId>(1);
-    let (order, orders) = sync_channel::<PathBuf>(1);
+    let (order, orders) = sync_channel::<Order>(1);
     let hold_view = move || {
         let (mut written, mut history) = (None, history);
         store.with_view(&mut |view| {
             let book = Bookkeeping::load(view)?;
             // Errors of the channels mean that the other side has gone: then there is nothing to do.
             if opened.send(book.last_applied).is_ok()
-                && let Ok(dir) = orders.recv()
+                && let Ok(Order { dir, is_cancelled }) = orders.recv()
             {
-                written = Some(write(view, &book, &dir, compression)?);
+                written = Some(write(view, &book, &dir, compression, &is_cancelled)?);
                 if let Some(history) = history.take() {
                     snapshot_history::save(&dir, history, book.last_applied);
                 }
@@ -308,16 +314,26 @@ pub(crate) fn begin(
     let thread = crate::threads::spawn("kv-snapshot", hold_view)
         .map_err(|source| Error::io("starting the snapshot thread", source))?;
     match has_opened.recv() {
-        Ok(last_applied) => Ok(Some(Box::new(HeldView { last_applied, order: Some(order), thread: Some(thread) }))),
+        Ok(last_applied) => {
+            Ok(Some(Box::new(HeldView { last_applied, order: Some(order), thread: Some(thread), running: has_opened })))
+        }
         Err(_) => join(thread).map(|_| None),
     }
 }
 
 type SnapshotThread = JoinHandle<Result<Option<SnapshotChecksum>>>;
 
+/// Tells the thread to write its view.
+struct Order {
+    dir: PathBuf,
+    is_cancelled: Arc<AtomicBool>,
+}
+
 struct HeldView {
+    /// Disconnects when the thread exits.
+    running: Receiver<LogId>,
     last_applied: LogId,
-    order: Option<SyncSender<PathBuf>>,
+    order: Option<SyncSender<Order>>,
     thread: Option<SnapshotThread>,
 }
 
@@ -330,12 +346,20 @@ impl SnapshotView for HeldView {
         true
     }
 
-    fn write(mut self: Box<Self>, dir: &Path) -> Result<SnapshotChecksum, Error> {
+    fn write(self: Box<Self>, dir: &Path) -> Result<SnapshotChecksum, Error> {
+        self.write_cancellable(dir, &|| false)
+    }
+
+    fn write_cancellable(mut self: Box<Self>, dir: &Path, is_cancelled: &dyn Fn() -> bool) -> Result<SnapshotChecksum> {
         let (Some(order), Some(thread)) = (self.order.take(), self.thread.take()) else {
             unreachable!("the snapshot view was used after it was written or dropped");
         };
+        let flag = Arc::new(AtomicBool::new(is_cancelled()));
         // A thread that has died answers through join.
-        let _ = order.send(dir.to_path_buf());
+        let _ = order.send(Order { dir: dir.to_path_buf(), is_cancelled: Arc::clone(&flag) });
+        while self.running.recv_timeout(Duration::from_millis(50)) == Err(RecvTimeoutError::Timeout) {
+            flag.fetch_or(is_cancelled(), Ordering::Relaxed);
+        }
         join(thread)?.ok_or_else(|| Error::backend("the snapshot thread exited without writing the snapshot"))
     }
 }

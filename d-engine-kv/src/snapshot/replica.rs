@@ -1,6 +1,7 @@
 //! Takes and installs the snapshots of a running state machine, in either format.
 
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
 
 use d_engine_core::snapshot::SnapshotCompression;
 use d_engine_core::{Error, LogId, Result, SnapshotChecksum, SnapshotMetadata};
@@ -28,7 +29,7 @@ pub(crate) fn generate(
                 book.last_applied
             )));
         }
-        portable::write(view, &book, dir, compression)
+        portable::write(view, &book, dir, compression, &AtomicBool::new(false))
     })?;
     if let Some(history) = shared.watches.for_snapshot() {
         snapshot_history::save(dir, history, last_included);
@@ -38,6 +39,7 @@ pub(crate) fn generate(
 
 /// Saves a checkpoint of the store between two chunks.
 pub(crate) fn save_checkpoint(shared: &Shared, writer: &Writer, dir: &Path) -> Result<SnapshotChecksum> {
+    checkpoint::of(&*shared.store)?;
     // Released versions cannot install a checkpoint with stubs.
     writer.settle(shared)?;
     let _no_writer = writer.live();
