@@ -142,6 +142,7 @@ mod repair;
 #[cfg(feature = "embedded")]
 mod shortcuts;
 mod snapshots;
+mod space;
 mod standing;
 #[cfg(feature = "testing")]
 pub mod testing;

@@ -19,14 +19,14 @@ use crate::apply::machine::is_data_on_disk;
 use crate::apply::{ApplyJob, ApplyQueue};
 use crate::damage::is_disk_full;
 use crate::event_loop::{EventLoop, Freshness, Refusal, ReplySender};
-use crate::host::budget::Size;
 use crate::host::memory;
 use crate::metrics::Work;
 use crate::snapshots::store::room::Job;
 use crate::snapshots::store::{Configuration, SnapshotStore};
+use crate::space::budget::Size;
+use crate::space::log_sizes::LogSizes;
 use crate::util::clock::milliseconds;
 use crate::util::threads::{catch, spawn};
-use crate::view::log_sizes::LogSizes;
 use crate::{Compression, SnapshotSection};
 
 /// The delay before the next automatic snapshot after a failed build.

@@ -5,7 +5,6 @@
 //! here blocks.
 
 mod calls;
-mod intake;
 mod remote_results;
 mod round_trips;
 mod stall;
@@ -38,6 +37,7 @@ use crate::event_loop::batching::{Groups, Hold};
 use crate::event_loop::{Apply, Committed, Event, EventLoop, LoopBody, Pruning, Refusal};
 use crate::metrics::Work;
 use crate::snapshots::store::SnapshotStore;
+use crate::space::intake::Intake;
 use crate::transport::Transport;
 use crate::transport::retries::Retries;
 use crate::transport::snapshots::Sending;
@@ -45,7 +45,6 @@ use crate::util::clock::Clock;
 use crate::util::trace;
 use crate::view::{Stall, View};
 use calls::{Calls, Order, PROPOSAL};
-use intake::Intake;
 use remote_results::RemoteResults;
 use round_trips::RoundTrips;
 use stall::StallDetector;

@@ -10,7 +10,6 @@ pub(crate) mod members;
 pub(crate) mod quarantine;
 pub(crate) mod renewed;
 pub(crate) mod repair_marker;
-pub(crate) mod reserve;
 pub(crate) mod restore_marker;
 pub(crate) mod seal;
 pub(crate) mod second_cluster;

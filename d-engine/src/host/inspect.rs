@@ -5,9 +5,9 @@ use std::path::Path;
 use d_engine_api::{Host, InspectedSettings};
 
 use super::memory;
-use super::space::{self, SpaceTrend};
 use crate::NodeConfig;
 use crate::config::TlsMode;
+use crate::space::usage::{self, SpaceTrend};
 
 /// Collects information about this host and about the data directory `data_dir`, which does not have to exist yet.
 ///
@@ -31,7 +31,7 @@ pub(crate) fn look(data_dir: &Path, trend: &SpaceTrend) -> Host {
     }
     host.files_max = crate::util::os::open_files_max();
     host.memory_max = memory::limit();
-    host.directories = space::directories(data_dir, trend);
+    host.directories = usage::directories(data_dir, trend);
     host
 }
 

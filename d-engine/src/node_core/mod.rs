@@ -70,7 +70,7 @@ pub(crate) struct NodeCore {
     /// The learners that this node promotes once they have caught up, with the index of the membership that added them.
     promotions: Mutex<std::collections::BTreeSet<(NodeId, u64)>>,
     #[cfg(feature = "server")]
-    space: Mutex<crate::host::space::SpaceTrend>,
+    space: Mutex<crate::space::usage::SpaceTrend>,
     listeners: Listeners,
     pub(crate) standing: crate::standing::Published,
     availability: Availability,

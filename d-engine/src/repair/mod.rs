@@ -90,7 +90,7 @@ pub(crate) async fn open(mut parts: Parts, node: Unstarted<'_>) -> Result<Parts,
     let mut attempts = Attempts::default();
     loop {
         parts.hold_dir(config)?;
-        parts.dir.iter().for_each(crate::data_dir::reserve::release_for_start);
+        parts.dir.iter().for_each(crate::space::reserve::release_for_start);
         if !parts.is_volatile(config)
             && let Some(marker) = read_marker(config)?.filter(|marker| is_due(&config.node.data_dir, marker))
         {

@@ -5,10 +5,8 @@ mod events;
 pub(crate) mod holds;
 mod lease_word;
 pub(crate) mod log;
-pub(crate) mod log_sizes;
 mod maintenance;
 pub(crate) mod promotions;
-mod space;
 mod stall;
 
 use std::collections::BTreeMap;
@@ -21,6 +19,7 @@ use d_engine_api::{Hello, TransferProgress};
 use d_engine_raft::{NodeId, Role, Status, Witness};
 use tokio::sync::watch;
 
+use crate::space::state::Space;
 use crate::util::sync::lock;
 use catch_up::CatchUp;
 use events::Events;
@@ -29,7 +28,6 @@ use lease_word::LeaseWord;
 use log::SharedLog;
 pub(crate) use maintenance::Maintenance;
 use promotions::Promotions;
-pub(crate) use space::Space;
 pub(crate) use stall::Stall;
 
 /// The current term and leader, as seen by one node.

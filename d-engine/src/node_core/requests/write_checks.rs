@@ -12,8 +12,8 @@ use super::quota::adds_data;
 use super::store_limits::check_fits;
 use crate::apply::machine::built_in_behind_wrappers;
 use crate::apply::read_pool::job;
-use crate::host::room::Level;
 use crate::node_core::NodeCore;
+use crate::space::level::Level;
 
 /// The bytes that deletions may copy into the history during one shortage, so that many small ones need no compaction in between.
 pub(crate) const SHORT_COPY_BYTES: u64 = 4 << 20;

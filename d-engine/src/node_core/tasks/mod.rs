@@ -5,6 +5,7 @@ pub(crate) mod app;
 pub(crate) mod checks;
 mod handover;
 pub(crate) mod membership;
+mod quota;
 pub(crate) mod revision_bump;
 mod runtime;
 mod sampling;
@@ -21,14 +22,14 @@ use super::NodeCore;
 use super::requests::availability;
 use crate::node_core::members;
 use crate::node_core::tasks::checks::scrub;
+use crate::space::log_sizes::LogSizes;
 use crate::util::sync::lock;
-use crate::view::log_sizes::LogSizes;
 use access::{admin_recovery, credentials};
 pub(crate) use checks::scrub::Scrubbed;
 use checks::{directory, repair_stop};
 use membership::{identity, standing};
+use space::log_limit;
 pub(crate) use space::{is_short_of_space, measure_space};
-use space::{log_limit, quota};
 
 /// The facts about a start that decide which tasks run.
 pub(crate) struct Startup {

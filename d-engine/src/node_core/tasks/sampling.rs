@@ -50,7 +50,7 @@ pub(super) async fn report_stores(mut rounds: Rounds, id: u64) {
 /// Samples the free space as long as the node runs.
 #[cfg(feature = "server")]
 pub(super) async fn watch_space(mut rounds: Rounds) {
-    while let Some(node) = rounds.every(crate::host::space::SpaceTrend::INTERVAL).await {
+    while let Some(node) = rounds.every(crate::space::usage::SpaceTrend::INTERVAL).await {
         let sample = move || lock(&node.space).sample(&node.config.node.data_dir, node.clock.now());
         // An error means that the runtime is shutting down.
         let _ = spawn_blocking(sample).await;

@@ -2,7 +2,6 @@
 
 pub(super) mod log_limit;
 pub(super) mod quorum;
-pub(super) mod quota;
 pub(super) mod relief;
 
 use std::io::ErrorKind;
@@ -16,10 +15,10 @@ use d_engine_core::space::{Margins, Volume};
 use d_engine_core::{StateMachine, platform};
 
 use crate::apply::machine::is_data_on_disk;
-use crate::data_dir::reserve;
-use crate::host::room::{Level, Room};
 use crate::node_core::NodeCore;
 use crate::node_core::tasks::{Rounds, running};
+use crate::space::level::{Level, Room};
+use crate::space::reserve;
 use crate::util::threads::spawn_blocking;
 
 /// The interval between two measurements while there is ample space. The headroom lasts for several at any write rate.

@@ -11,7 +11,7 @@ use d_engine_core::{KeyValueCounts, Result, StateMachine, platform};
 
 use super::{DATA, INSTALLING, RECEIVING, SnapshotStore};
 use crate::damage::is_disk_full;
-use crate::host::budget::{Budget, Demand, Size};
+use crate::space::budget::{Budget, Demand, Size};
 use crate::util::fs::{parent, size_on_disk};
 use crate::util::sync::lock;
 

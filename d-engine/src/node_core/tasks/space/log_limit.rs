@@ -11,12 +11,12 @@ use d_engine_api::TransferProgress;
 use d_engine_raft::{Input, NodeId, PeerStatus};
 use tokio::time::Instant;
 
-use crate::host::room::{Level, Room};
 use crate::node_core::NodeCore;
 use crate::node_core::tasks::Rounds;
+use crate::space::level::{Level, Room};
+use crate::space::log_sizes::LogSizes;
 use crate::util::threads::spawn_blocking;
 use crate::view::View;
-use crate::view::log_sizes::LogSizes;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// The limit as a multiple of the snapshot threshold. A follower that receives a snapshot needs all that is written meanwhile.

@@ -9,13 +9,13 @@ use tokio::time::{Instant, sleep};
 
 use crate::apply::machine::is_data_on_disk;
 use crate::apply::read_pool::job;
-use crate::data_dir::reserve;
-use crate::host::room::{Level, Room};
 use crate::node_core::NodeCore;
 use crate::node_core::tasks::Rounds;
+use crate::space::level::{Level, Room};
+use crate::space::log_sizes::LogSizes;
+use crate::space::reserve;
 use crate::util::fs::size_on_disk;
 use crate::util::threads::spawn_blocking;
-use crate::view::log_sizes::LogSizes;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// After a failed attempt, the task rests for this multiple of its duration.

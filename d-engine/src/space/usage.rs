@@ -28,7 +28,7 @@ const RISKY_KINDS: &[(u32, &str)] = &[
 ];
 
 /// The parts of a data directory that exist; the directory itself, if there are none yet.
-pub(super) fn directories(data_dir: &Path, trend: &SpaceTrend) -> Vec<Directory> {
+pub(crate) fn directories(data_dir: &Path, trend: &SpaceTrend) -> Vec<Directory> {
     // Whoever reads it may be elsewhere.
     let Ok(path) = std::path::absolute(data_dir) else { return Vec::new() };
     let parts = PARTS.iter().filter_map(|part| directory(&path.join(part), part, trend));

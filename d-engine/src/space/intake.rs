@@ -12,8 +12,8 @@ use bytes::Bytes;
 use d_engine_core::{Entry, EntryKind, LogId};
 use d_engine_raft::{Body, Message};
 
-use crate::host::room::Level;
-use crate::view::Space;
+use crate::space::level::Level;
+use crate::space::state::Space;
 
 /// What a follower still accepts without room, so that a few writes do not leave it behind when another program has filled the disk.
 const ALLOWANCE_BYTES: usize = 4 << 20;
@@ -24,7 +24,7 @@ const UNAPPLIED_FACTOR: u64 = 2;
 /// How long the gap in the log is hidden from the leader. It then sends the entries again, or a snapshot if it has purged them.
 const PAUSE: Duration = Duration::from_secs(2);
 
-pub(super) struct Intake {
+pub(crate) struct Intake {
     adds_data: fn(&Bytes) -> bool,
     /// The part of the allowance that is used.
     accepted_bytes: usize,
@@ -40,12 +40,12 @@ struct Pause {
 }
 
 impl Intake {
-    pub(super) fn new(adds_data: fn(&Bytes) -> bool) -> Self {
+    pub(crate) fn new(adds_data: fn(&Bytes) -> bool) -> Self {
         Self { adds_data, accepted_bytes: 0, pause: None }
     }
 
     /// Removes the entries for which there is no room from `message`.
-    pub(super) fn limit(&mut self, message: &mut Message, space: &Space, unapplied_bytes: usize) {
+    pub(crate) fn limit(&mut self, message: &mut Message, space: &Space, unapplied_bytes: usize) {
         let Body::Append(append) = &mut message.body else { return };
         let room = space.room();
         if room.level == Level::Ample || room.for_entries > UNAPPLIED_FACTOR * unapplied_bytes as u64 {
@@ -81,7 +81,7 @@ mod tests {
     use d_engine_raft::Append;
 
     use super::*;
-    use crate::host::room::Room;
+    use crate::space::level::Room;
 
     fn short_follower(is_critical: bool) -> (Intake, Space) {
         let space = Space::default();

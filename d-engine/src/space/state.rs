@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use d_engine_core::LogId;
 use d_engine_raft::NodeId;
 
-use crate::host::room::{Level, Room};
+use crate::space::level::{Level, Room};
 use crate::util::sync::lock;
 
 /// A leader repeats its offer of a snapshot, or a deferred entry, well within this time.
