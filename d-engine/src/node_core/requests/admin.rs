@@ -12,7 +12,8 @@ use d_engine_raft::{Change, ChangeError, NodeId, PeerStatus, Rejection, Status};
 use tokio::time::Instant;
 
 use crate::event_loop::Refusal;
-use crate::node_core::{NodeCore, outcome_of_write};
+use crate::node_core::NodeCore;
+use crate::node_core::requests::outcome::outcome_of_write;
 use crate::transport::Attempt;
 
 /// An operation that must wait for another one is retried only if this much time is left.

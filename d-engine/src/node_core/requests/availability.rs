@@ -119,6 +119,23 @@ impl NodeCore {
         }))
     }
 
+    /// Waits until another leader is known, or it is time to ask the same one again.
+    ///
+    /// # Errors
+    /// The deadline has passed.
+    pub(super) async fn wait_for_leader(&self, deadline: Instant) -> Result<()> {
+        self.serving()?;
+        let mut leadership = self.view.leadership();
+        let again = deadline.min(Instant::now() + RETRY_INTERVAL);
+        let known = async {
+            let before = *leadership.borrow_and_update();
+            leadership.wait_for(|now| now.leader.is_some() && *now != before).await.map(|_| ())
+        };
+        // A leader that is found, a node that ended, the time to ask again: the caller looks.
+        let _ = tokio::time::timeout_at(again, known).await;
+        if Instant::now() >= deadline { Err(ClientError::unavailable(self.situation())) } else { Ok(()) }
+    }
+
     /// Fails if the node has had no leader for longer than elections take.
     pub(crate) fn check_not_stranded(&self) -> Result<()> {
         if self.availability.is_stranded.load(Ordering::Relaxed) && self.view.leader().is_none() {

@@ -1,8 +1,6 @@
 //! Handles requests on the caller's thread: submits them, or forwards them to the leader, and waits for the response.
 
-mod access_state;
 pub(super) mod admin;
-pub(super) mod app;
 pub(super) mod availability;
 pub(super) mod batch;
 mod blocking_reads;
@@ -10,9 +8,12 @@ pub(super) mod committed;
 pub(super) mod history_reservation;
 pub(super) mod key_value;
 pub(super) mod leader_task;
+pub(super) mod outcome;
 pub(super) mod quota;
+mod read;
 pub(super) mod relay;
 pub(super) mod service;
 pub(super) mod snapshots;
 pub(super) mod store_limits;
+mod write;
 pub(super) mod write_checks;

@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::apply::read_pool::ReadPool;
-use crate::node_core::requests::app::App;
+use crate::node_core::app::App;
 use crate::node_core::tasks::Rounds;
 use crate::node_core::{NodeCore, members};
 use crate::transport::Attempt;

@@ -1,7 +1,7 @@
-//! The node's background tasks. [`start`] lists all that run for the node's lifetime; no code outside this folder can spawn one.
+//! The node's background tasks. [`start`] lists all that run for the node's lifetime, including those of `app/` and `access/`.
+//!
+//! Shorter ones are spawned where they are needed, as in `requests/committed.rs`.
 
-pub(crate) mod access;
-pub(crate) mod app;
 pub(crate) mod checks;
 mod handover;
 pub(crate) mod membership;
@@ -18,13 +18,13 @@ use std::time::Duration;
 
 use d_engine_core::directory::OpenDirectory;
 
-use super::NodeCore;
+use super::access::{self, admin_recovery, credentials};
 use super::requests::availability;
+use super::{NodeCore, app};
 use crate::node_core::members;
 use crate::node_core::tasks::checks::scrub;
 use crate::space::log_sizes::LogSizes;
 use crate::util::sync::lock;
-use access::{admin_recovery, credentials};
 pub(crate) use checks::scrub::Scrubbed;
 use checks::{directory, repair_stop};
 use membership::{identity, standing};
@@ -63,8 +63,8 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
         node.spawn(revision_bump::jump(rounds()));
     }
     if node.app.is_some() {
-        node.spawn(app::install_app(rounds()));
-        node.spawn(app::fire_timers(weak()));
+        node.spawn(app::background::install_app(rounds()));
+        node.spawn(app::background::fire_timers(weak()));
         node.spawn(app::threads::supervise(Arc::clone(node)));
         node.spawn(app::clocks::watch(rounds()));
     }

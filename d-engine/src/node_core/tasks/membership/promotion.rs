@@ -11,9 +11,10 @@ use d_engine_raft::{Change, NodeId, Status};
 use tokio::time::{Instant, timeout_at};
 
 use crate::event_loop::Refusal;
+use crate::node_core::NodeCore;
 use crate::node_core::requests::admin::{is_not_caught_up, is_passing};
+use crate::node_core::requests::outcome::outcome_of_write;
 use crate::node_core::tasks::Rounds;
-use crate::node_core::{NodeCore, outcome_of_write};
 use crate::transport::Attempt;
 use crate::util::sync::lock;
 use crate::util::threads::spawn_blocking;

@@ -12,10 +12,10 @@ use futures_util::future::{Either, join, join_all, select};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::{sleep, timeout};
 
+use super::sandbox::{CHECK_INTERVAL, Sandbox};
+use super::worker::{Desk, Proposed, Worker};
+use super::{App, Threads};
 use crate::node_core::NodeCore;
-use crate::node_core::requests::app::sandbox::{CHECK_INTERVAL, Sandbox};
-use crate::node_core::requests::app::worker::{Desk, Proposed, Worker};
-use crate::node_core::requests::app::{App, Threads};
 use crate::util::sync::lock;
 
 /// How long a new leader announces commands before it runs them, which costs one more commit for each batch. Retries of the

@@ -14,9 +14,9 @@ use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::clocks;
 use super::{App, before};
 use crate::event_loop::Kind;
-use crate::node_core::tasks::app::clocks;
 use crate::node_core::{NodeCore, RETRY_INTERVAL};
 use crate::transport::Attempt;
 

@@ -1,8 +1,5 @@
 //! The leader's background work for an application: installing it, firing its timers and migrating its rows.
 
-pub(crate) mod clocks;
-pub(super) mod threads;
-
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,8 +12,8 @@ use d_engine_kv::app::Task;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
+use super::{App, clocks};
 use crate::node_core::NodeCore;
-use crate::node_core::requests::app::App;
 use crate::node_core::tasks::{Rounds, running};
 use crate::transport::Attempt;
 use crate::util::clock::Clock;
@@ -30,7 +27,7 @@ const INSTALL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Installs the application as soon as every member runs it, so that a later outage of one member does not block the first call.
 /// Afterwards, moves its commands to where all members want them.
-pub(super) async fn install_app(mut rounds: Rounds) {
+pub(crate) async fn install_app(mut rounds: Rounds) {
     let (mut is_blocked, mut ran_here, mut pause) = (false, None, TIMER_INTERVAL);
     while let Some(node) = rounds.every(pause).await {
         let Some(app) = &node.app else { return };
@@ -61,7 +58,7 @@ pub(super) async fn install_app(mut rounds: Rounds) {
 }
 
 /// Fires timers, and runs the steps of migrations.
-pub(super) async fn fire_timers(node: Weak<NodeCore>) {
+pub(crate) async fn fire_timers(node: Weak<NodeCore>) {
     let mut commands = 1;
     while let Some(node) = running(&node) {
         let Some(app) = &node.app else { return };

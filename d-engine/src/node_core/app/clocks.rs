@@ -14,8 +14,8 @@ use d_engine_raft::NodeId;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
+use super::{App, Shared};
 use crate::node_core::NodeCore;
-use crate::node_core::requests::app::{App, Shared};
 use crate::node_core::tasks::Rounds;
 use crate::util::clock::{Clock, milliseconds};
 use crate::util::sync::{read_lock, write_lock};

@@ -1,11 +1,14 @@
 //! What a node knows about its application, and how it reports that.
 
+pub(super) mod background;
+pub(super) mod clocks;
 mod install;
 mod jobs;
 mod queries;
 mod routing;
-pub(crate) mod sandbox;
-pub(crate) mod worker;
+mod sandbox;
+pub(super) mod threads;
+mod worker;
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,9 +25,8 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::apply::machine::app_runtime;
 use crate::node_core::NodeCore;
-use crate::node_core::tasks::app::clocks;
-use crate::node_core::tasks::app::clocks::Clocks;
 use crate::util::sync::lock;
+use clocks::Clocks;
 use jobs::Jobs;
 use queries::Queries;
 use sandbox::Abandoned;

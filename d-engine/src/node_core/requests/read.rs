@@ -1,0 +1,88 @@
+//! Waits until this node's state is as fresh as a read requires, and queries it.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use d_engine_api::{ReadMode, Reply, Result};
+
+use crate::event_loop::Kind;
+use crate::node_core::NodeCore;
+use crate::transport::Attempt;
+use crate::util::trace;
+
+impl NodeCore {
+    /// Asks the state machine.
+    pub(crate) async fn read(&self, query: Bytes, mode: ReadMode) -> Result<Reply> {
+        if !self.never_waits && self.app_query_in(&query).is_none() {
+            return Box::pin(self.read_on_pool(query, mode)).await;
+        }
+        self.make_fresh(query.len(), mode).await?;
+        let Some(asked) = self.app_query_in(&query).map(|query| self.ask_app(query)) else {
+            return self.read_here(query);
+        };
+        asked.await.map(|(at, answer)| Reply { at, response: answer.encode() })
+    }
+
+    /// Asks the state machine for a key.
+    pub(crate) async fn read_bytes(&self, key: &[u8], mode: ReadMode) -> Result<Option<Bytes>> {
+        if !self.never_waits {
+            return Box::pin(self.read_bytes_on_pool(key.to_vec(), mode)).await;
+        }
+        self.make_fresh(key.len(), mode).await?;
+        self.with_machine(|machine| machine.get_bytes(key))
+    }
+
+    pub(super) fn read_here(&self, query: Bytes) -> Result<Reply> {
+        let (response, at) = self.with_machine(|machine| machine.read_at(query))?;
+        Ok(Reply { at, response })
+    }
+
+    /// Returns once this node's own copy is as fresh as `mode` asks for. A call of `bytes` waits meanwhile.
+    pub(super) async fn make_fresh(&self, bytes: usize, mode: ReadMode) -> Result<()> {
+        if !self.is_fresh(mode) {
+            let _permit = self.serving()?.admit(Kind::Other, bytes)?;
+            if mode == ReadMode::Local && self.has_state() {
+                self.wait_until_loaded().await?;
+            } else {
+                self.confirm_read(mode == ReadMode::Lease).await?;
+            }
+        }
+        self.machine.count_read(mode);
+        Ok(())
+    }
+
+    /// Whether this node's own copy is as fresh as `mode` asks for without asking other nodes.
+    pub(super) fn is_fresh(&self, mode: ReadMode) -> bool {
+        match mode {
+            _ if self.awaits_jump() => false,
+            ReadMode::Local => self.has_state() && !self.snapshots.is_loading(),
+            ReadMode::Lease => {
+                let index = self.view.lease.read_index(&*self.clock);
+                index.is_some_and(|index| self.applied() >= index) && self.events.takes_calls()
+            }
+            ReadMode::Linearizable => false,
+        }
+    }
+
+    /// Returns once everything that was answered before the call is applied here (§6.4): confirmed by a round of messages, or by
+    /// the lease if `by_lease` and there is one.
+    pub(crate) async fn confirm_read(&self, by_lease: bool) -> Result<()> {
+        let deadline = self.deadline();
+        if self.awaits_jump() {
+            self.wait_until_loaded().await?;
+        }
+        loop {
+            trace::reached("enter", self.id(), 0);
+            let reply = self.serving()?.read(by_lease, deadline)?.reply().await;
+            if let Attempt::Done(()) = self.outcome_of_read(reply)? {
+                // Loaded first, so that readers on several cores do not all write one cache line.
+                if !self.has_caught_up.load(Ordering::Relaxed) {
+                    self.has_caught_up.store(true, Ordering::Release);
+                }
+                trace::reached("answer", self.id(), 0);
+                return Ok(());
+            }
+            Box::pin(self.wait_for_leader(deadline)).await?;
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Submits a write on the leader, or forwards it from a follower.
+
+use bytes::Bytes;
+use d_engine_api::admission::Forward;
+use d_engine_api::{ClientError, FailureKind, Reason, Reply, Result, Trace, Traced};
+use d_engine_core::{KvCommand, KvRequest};
+use futures_util::TryFutureExt as _;
+use tokio::time::Instant;
+
+use crate::event_loop::{Applied, Kind, Permit, Refusal};
+use crate::metrics::Failure;
+use crate::node_core::NodeCore;
+use crate::node_core::requests::outcome::outcome_of_write;
+use crate::transport::Attempt;
+use crate::util::{spans, trace};
+
+impl NodeCore {
+    /// Proposes a command and waits until it is applied; passes it on, once, if another node leads.
+    ///
+    /// One `async` block, because each nested `async fn` keeps its arguments twice. A future of more than 1 KiB misses the
+    /// allocator's thread cache, and each of its cache lines moves between processors with the task.
+    pub(crate) fn propose_until(
+        &self,
+        command: Bytes,
+        forward: Forward,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Reply>> {
+        let trace = spans::write(self.id(), command.len());
+        let attempts = async move {
+            let _permit = self.admit_write(command.len())?;
+            if self.awaits_jump() {
+                self.wait_until_loaded().await?;
+            }
+            let mut is_in_doubt = false;
+            let error = loop {
+                match self.view.leader() {
+                    Some(leader) if leader != self.id() && forward == Forward::ToLeader => {
+                        if let Err(error) = self.check_reaches(leader) {
+                            break error;
+                        }
+                        let forwarded = match self.is_for_app(&command) {
+                            true => self.forward_for_app(leader, &command, deadline),
+                            false => self.transport.propose(leader, command.clone(), deadline),
+                        };
+                        match forwarded.await {
+                            Ok(Attempt::Done(reply)) => {
+                                spans::passed_on(leader, &reply);
+                                return Ok(reply);
+                            }
+                            Ok(Attempt::NotLeader) => {}
+                            Err(ClientError::Unknown) if self.is_idempotent(&command) => is_in_doubt = true,
+                            Err(error) => break error,
+                        }
+                    }
+                    None if self.view.failure().is_some() => break self.ended(),
+                    None if forward == Forward::ToLeader => {}
+                    _ => {
+                        trace::reached("enter", self.id(), 0);
+                        let _reservation = match self.needs_checks(std::slice::from_ref(&command)) {
+                            true => match Box::pin(self.check_write(&command)).await {
+                                Ok(reservation) => reservation,
+                                Err(error) => break error,
+                            },
+                            false => None,
+                        };
+                        let attempt = if self.is_for_app(&command) {
+                            self.propose_for_app(&command, deadline).await
+                        } else {
+                            let reply = match self
+                                .serving()
+                                .and_then(|events| Ok(events.propose(command.clone(), deadline)?))
+                            {
+                                Ok(proposed) => proposed.reply(),
+                                Err(error) => break error,
+                            };
+                            self.outcome_here(reply.await)
+                        };
+                        match attempt {
+                            Ok(Attempt::Done(reply)) => return Ok(reply),
+                            Ok(Attempt::NotLeader) if forward == Forward::Never => break self.not_leader(),
+                            Ok(Attempt::NotLeader) => {}
+                            Err(error) => break error,
+                        }
+                    }
+                }
+                // Boxed, or the future of every call would carry the room for its timer.
+                if let Err(error) = Box::pin(self.wait_for_leader(deadline)).await {
+                    break error;
+                }
+            };
+            // Once an attempt may have been applied, no later error may claim that the write had no effect.
+            Err(if is_in_doubt { ClientError::Unknown } else { error })
+        };
+        let failed = |error: &ClientError| {
+            Trace::current_failed(error);
+            self.note_failure(error);
+        };
+        Traced::new(trace, attempts.inspect_err(failed))
+    }
+
+    /// Whether a command may be proposed again although it may already have been applied.
+    fn is_idempotent(&self, command: &Bytes) -> bool {
+        let is_keep_alive = |request: KvRequest| matches!(request.command, KvCommand::LeaseKeepAlive { .. });
+        self.is_known_to_speak_key_value() && KvRequest::decode_bytes(command.clone()).is_ok_and(is_keep_alive)
+    }
+
+    fn admit_write(&self, len: usize) -> Result<Permit<'_>> {
+        let limit = self.config.max_command_bytes();
+        if len > limit {
+            return Err(Reason::TooLarge { len: len as u64, limit: limit as u64 }.into());
+        }
+        Ok(self.serving()?.admit(Kind::Write, len)?)
+    }
+
+    /// What the reply of this node's own event loop to a write means.
+    pub(crate) fn outcome_here(&self, reply: Result<Applied, Refusal>) -> Result<Attempt<Reply>> {
+        if let Ok(applied) = &reply {
+            trace::reached("answer", self.id(), applied.at.index);
+        }
+        outcome_of_write(reply.map(|Applied { at, response }| Reply { at, response }))
+    }
+
+    /// Counts a write that is answered with an error.
+    pub(super) fn note_failure(&self, error: &ClientError) {
+        self.work.failed(match error {
+            // A redirect: the client sends the write to the leader.
+            ClientError::NotLeader { leader: Some(_) } => return,
+            ClientError::Busy => Failure::Busy,
+            ClientError::Unknown => Failure::Unknown,
+            ClientError::Rejected { why: Reason::QuotaExceeded { .. } } => Failure::NoSpace,
+            ClientError::Rejected { .. } => Failure::Rejected,
+            ClientError::NotLeader { .. } => Failure::NotLeader,
+            ClientError::ShuttingDown => Failure::Stopping,
+            ClientError::Unavailable { .. } if self.lacks_space() => Failure::NoSpace,
+            ClientError::Unavailable { .. } if self.view.leader().is_none() => Failure::NoLeader,
+            _ => Failure::Unavailable,
+        });
+    }
+
+    fn lacks_space(&self) -> bool {
+        self.view.status().full.is_some() && self.events.shortage() != FailureKind::Backend
+            || self.view.space.is_short()
+    }
+}
