@@ -57,7 +57,7 @@ impl NodeCore {
                     _ => {
                         trace::reached("enter", self.id(), 0);
                         let _reservation = match self.needs_checks(std::slice::from_ref(&command)) {
-                            true => match Box::pin(self.check_write(&command)).await {
+                            true => match Box::pin(self.check_as_leader(&command)).await {
                                 Ok(reservation) => reservation,
                                 Err(error) => break error,
                             },

@@ -21,7 +21,7 @@ pub(crate) const SHORT_COPY_BYTES: u64 = 4 << 20;
 const SHORT_ENTRIES_MIN: u64 = 1_000;
 
 impl NodeCore {
-    /// Whether [`check_write`](Self::check_write) could reject any of these commands. Almost all skip it.
+    /// Whether [`check_as_leader`](Self::check_as_leader) could reject any of these commands. Almost all skip it.
     pub(crate) fn needs_checks(&self, commands: &[Bytes]) -> bool {
         self.exceeded_quota(commands.iter().map(Bytes::len).sum()).is_some()
             || self.view.space.is_short()
@@ -29,7 +29,7 @@ impl NodeCore {
     }
 
     /// The caller holds the reservation until the command is applied.
-    pub(crate) async fn check_write(&self, command: &Bytes) -> Result<Option<Reservation<'_>>> {
+    pub(crate) async fn check_as_leader(&self, command: &Bytes) -> Result<Option<Reservation<'_>>> {
         if !self.fits_every_store(command) {
             self.confirm_members().await;
             check_fits(command, self.is_known_to_speak_key_value(), self.store_limits())?;
