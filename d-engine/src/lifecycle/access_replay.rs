@@ -15,10 +15,10 @@ use super::recovery::Stores;
 use crate::NodeConfig;
 use crate::apply::access_floor::{AccessFloor, Floor};
 use crate::apply::last_applied::{apply_unanswered, with_term_from_log};
-use crate::apply::machine::built_in_behind_wrappers;
+use crate::apply::machine::{built_in_behind_wrappers, is_data_on_disk};
 use crate::damage::Stage;
 use crate::node_core::SHORT_COPY_BYTES;
-use crate::node_core::tasks::is_short_of_space;
+use crate::space::gauge::is_short_of_space;
 use crate::util::threads::catch;
 
 /// Reads the floor, advances the state and `restored` to it if possible, and returns it. Blocks.
@@ -106,7 +106,7 @@ async fn apply_through(
 /// Keeps replayed deletions from filling a disk that is short of space. The node's own measurements take over after the replay.
 fn limit_history_copies(machine: &dyn StateMachine, data_dir: &Path) {
     if let Some(built_in) = built_in_behind_wrappers(machine) {
-        let is_short = is_short_of_space(machine, OpenDirectory::at(data_dir));
+        let is_short = is_short_of_space(OpenDirectory::at(data_dir), is_data_on_disk(machine));
         built_in.limit_history_copies(is_short.then_some(SHORT_COPY_BYTES));
     }
 }

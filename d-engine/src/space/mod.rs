@@ -10,6 +10,7 @@
 //! something else: a disk, a snapshot or a peer. `node_core/requests/write_checks.rs` rejects the writes.
 
 pub(crate) mod budget;
+pub(crate) mod gauge;
 pub(crate) mod intake;
 pub(crate) mod level;
 pub(crate) mod log_sizes;

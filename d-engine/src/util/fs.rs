@@ -27,6 +27,11 @@ pub(crate) fn size_on_disk(dir: &Path) -> u64 {
     fs::read_dir(dir).map_or(0, |entries| entries.flatten().map(size).sum())
 }
 
+/// Identifies the file system of `path`, if the path exists.
+pub(crate) fn device(path: &Path) -> Option<u64> {
+    path.metadata().ok().map(|found| platform::device(&found))
+}
+
 /// Returns the free space of the file system of `path`, or `u64::MAX` if it is unknown.
 pub(crate) fn free_bytes(path: &Path) -> u64 {
     Volume::of(path).map_or(u64::MAX, |volume| volume.free)

@@ -29,7 +29,7 @@ pub(crate) use checks::scrub::Scrubbed;
 use checks::{directory, repair_stop};
 use membership::{identity, standing};
 use space::log_limit;
-pub(crate) use space::{is_short_of_space, measure_space};
+pub(crate) use space::measure_space;
 
 /// The facts about a start that decide which tasks run.
 pub(crate) struct Startup {

@@ -1,0 +1,81 @@
+//! Measures the volumes of a data directory, and holds the reserve until a write needs it.
+
+use std::io::ErrorKind;
+
+use d_engine_core::directory::OpenDirectory;
+use d_engine_core::space::{Margins, Volume};
+
+use super::level::{Level, Room};
+use super::reserve;
+use crate::file_names::{KV, LOG, STATE};
+use crate::util::fs::device;
+
+/// The subdirectories that may be volumes of their own. A full volume of snapshots holds back only the jobs that write to it.
+const STORES: [&str; 3] = [LOG, KV, STATE];
+
+pub(crate) struct Gauge {
+    dir: OpenDirectory,
+    is_data_on_disk: bool,
+    room: Room,
+    /// False once the file system has turned out not to support a reserve.
+    can_reserve: bool,
+}
+
+impl Gauge {
+    /// `room` is the latest measurement.
+    pub(crate) fn new(dir: OpenDirectory, is_data_on_disk: bool, room: Room) -> Self {
+        Self { dir, is_data_on_disk, room, can_reserve: true }
+    }
+
+    pub(crate) fn room(&self) -> Room {
+        self.room
+    }
+
+    /// `is_blocked` means that a store has refused a write for lack of space. A disk quota shows only in that way.
+    pub(crate) fn measure(&mut self, is_blocked: bool) {
+        let Ok(root) = self.dir.locate(self.dir.path()) else { return };
+        let Some(volume) = Volume::of(&root) else { return };
+        let margins = Margins::on(volume, self.is_data_on_disk);
+        let held = reserve::held(&self.dir);
+        let was_short = self.room.level == Level::Short;
+        let own = Room::within(margins, volume.free.saturating_add(held), was_short);
+        let stores = STORES.map(|name| root.join(name));
+        let mounted = stores.iter().filter(|path| device(path).is_some_and(|it| Some(it) != device(&root)));
+        let others = mounted.filter_map(|path| Volume::of(path));
+        let others =
+            others.map(|volume| Room::within(Margins::on(volume, self.is_data_on_disk), volume.free, was_short));
+        self.room = others
+            .chain([own])
+            .min_by_key(|room| (room.level, room.spare, room.for_entries, !room.is_critical))
+            .unwrap_or(own);
+        if is_blocked || self.room.level != Level::Short && held < margins.reserve && !self.reserve(margins.reserve) {
+            self.room.level = Level::Short;
+            self.room.spare = 0;
+        }
+        // No earlier, because a program that is still filling the disk would take the reserve too.
+        if is_blocked && held > 0 {
+            reserve::release(&self.dir);
+        }
+    }
+
+    /// Tries to hold the reserve. Returns false if there is no space for it.
+    fn reserve(&mut self, bytes: u64) -> bool {
+        if !self.can_reserve {
+            return true;
+        }
+        match reserve::hold(&self.dir, bytes).map_err(|error| error.kind()) {
+            Ok(()) => self.can_reserve = reserve::held(&self.dir) >= bytes,
+            Err(ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => return false,
+            Err(kind) => self.can_reserve = kind != ErrorKind::Unsupported,
+        }
+        true
+    }
+}
+
+/// Whether a node that has yet to start is short of space.
+pub(crate) fn is_short_of_space(dir: OpenDirectory, is_data_on_disk: bool) -> bool {
+    // Without a reserve to allocate, measuring changes nothing on disk.
+    let mut gauge = Gauge { dir, is_data_on_disk, room: Room::default(), can_reserve: false };
+    gauge.measure(false);
+    gauge.room.level == Level::Short
+}
