@@ -6,6 +6,7 @@ use std::path::Path;
 use d_engine_api::metrics::{Metric, Reporter};
 use d_engine_core::StoreMetric;
 
+use crate::file_names::{LOG, SNAPSHOTS};
 use crate::util::fs::size_on_disk;
 
 static BYTES: Metric = Metric::bytes("d_engine_storage_bytes", "disk space used by the data directory, by kind");
@@ -29,7 +30,7 @@ impl StorageSizes {
     /// Looks at every file; `None`: there is no such directory. Blocks.
     pub(crate) fn of(dir: &Path) -> Option<Self> {
         let volume = d_engine_core::space::Volume::as_reported(dir)?;
-        let [log, snapshots, all] = [&*dir.join("log"), &*dir.join("snapshots"), dir].map(size_on_disk);
+        let [log, snapshots, all] = [&*dir.join(LOG), &*dir.join(SNAPSHOTS), dir].map(size_on_disk);
         let data = all.saturating_sub(log + snapshots);
         Some(Self { log, snapshots, data, free: volume.free, capacity: volume.total })
     }

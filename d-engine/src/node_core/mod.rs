@@ -68,7 +68,7 @@ pub(crate) struct NodeCore {
     /// The learners that this node promotes once they have caught up, with the index of the membership that added them.
     promotions: Mutex<std::collections::BTreeSet<(NodeId, u64)>>,
     #[cfg(feature = "server")]
-    space: Mutex<crate::space::usage::SpaceTrend>,
+    space_trend: Mutex<crate::space::usage::SpaceTrend>,
     listeners: Listeners,
     pub(crate) standing: crate::standing::Published,
     availability: Availability,
@@ -141,7 +141,7 @@ impl NodeCore {
             addresses: Mutex::default(),
             promotions: Mutex::default(),
             #[cfg(feature = "server")]
-            space: Mutex::default(),
+            space_trend: Mutex::default(),
             listeners: Listeners::default(),
             standing: crate::standing::Published::default(),
             observed: tokio::sync::Mutex::default(),

@@ -9,11 +9,11 @@ use d_engine_api::Directory;
 use d_engine_core::platform;
 use d_engine_core::space::Volume;
 
-use crate::file_names::LOG;
+use crate::file_names::{KV, LOG, SNAPSHOTS};
 use crate::util::fs::size_on_disk;
 
 /// What a data directory holds.
-const PARTS: [&str; 3] = ["log", "kv", "snapshots"];
+const PARTS: [&str; 3] = [LOG, KV, SNAPSHOTS];
 /// File systems on which files are lost at the end of a machine or a container, or whose syncs depend on others: the numbers of
 /// statfs(2).
 #[cfg(target_os = "linux")]
@@ -74,14 +74,19 @@ fn risky_kind(_: &Path) -> Option<String> {
 #[derive(Debug, Default)]
 pub(crate) struct SpaceTrend {
     devices: BTreeMap<u64, History>,
+    next_sample_at: Duration,
 }
 
 impl SpaceTrend {
     /// Between two samples of a young node; later they are rarer.
-    pub(crate) const INTERVAL: Duration = Duration::from_secs(60);
+    const INTERVAL: Duration = Duration::from_secs(60);
 
-    /// Takes a sample of each directory below `data_dir`.
+    /// Takes a sample of each directory below `data_dir`, if one is due. Blocks.
     pub(crate) fn sample(&mut self, data_dir: &Path, now: Duration) {
+        if now < self.next_sample_at {
+            return;
+        }
+        self.next_sample_at = now + Self::INTERVAL;
         let mut free = BTreeMap::new();
         for part in PARTS {
             let path = data_dir.join(part);

@@ -24,7 +24,7 @@ impl NodeCore {
         let mut found = Inspection::default();
         if !only_clocks {
             let this = Arc::clone(self);
-            let looking = spawn_blocking(move || host::look(&this.config.node.data_dir, &lock(&this.space)));
+            let looking = spawn_blocking(move || host::look(&this.config.node.data_dir, &lock(&this.space_trend)));
             let (host, peers, foreign_seeds) = tokio::join!(looking, self.reach_peers(), self.other_clusters());
             found.foreign_seeds = foreign_seeds;
             found.host = host.map_err(|_| ClientError::ShuttingDown)?;

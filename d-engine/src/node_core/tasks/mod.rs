@@ -69,9 +69,6 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
         node.spawn(app::clocks::watch(rounds()));
     }
 
-    #[cfg(feature = "server")]
-    node.spawn(sampling::watch_space(rounds()));
-
     let ((sizes, restored), covered) = (log_sizes, node.snapshots.newest_index());
     node.spawn(log_limit::measure_restored(Arc::clone(&node.view), Arc::clone(&sizes), covered + 1, restored));
     node.spawn(log_limit::enforce(rounds(), Arc::clone(&sizes), covered));

@@ -21,12 +21,19 @@ pub(super) async fn report_regularly(mut rounds: Rounds) {
     }
 }
 
-/// A separate task, so that a hung disk does not stop the reports.
+/// Measures the files and the trend of the free space. A separate task, so that a hung disk does not stop the reports.
 pub(super) async fn measure_storage(node: Weak<NodeCore>) {
     while let Some(dir) = node.upgrade().map(|node| node.config.node.data_dir.clone()) {
         let sizes = spawn_blocking(move || StorageSizes::of(&dir)).await;
         let Some(node) = running(&node) else { return };
         *lock(&node.storage_sizes) = sizes.ok().flatten();
+        #[cfg(feature = "server")]
+        {
+            let node = Arc::clone(&node);
+            let sample = move || lock(&node.space_trend).sample(&node.config.node.data_dir, node.clock.now());
+            // An error means that the runtime is shutting down.
+            let _ = spawn_blocking(sample).await;
+        }
         drop(node);
         tokio::time::sleep(MEASURE_INTERVAL).await;
     }
@@ -44,15 +51,5 @@ pub(super) async fn report_stores(mut rounds: Rounds, id: u64) {
         if let Ok(Ok(stores)) = collected.await {
             exported.report(&stores);
         }
-    }
-}
-
-/// Samples the free space as long as the node runs.
-#[cfg(feature = "server")]
-pub(super) async fn watch_space(mut rounds: Rounds) {
-    while let Some(node) = rounds.every(crate::space::usage::SpaceTrend::INTERVAL).await {
-        let sample = move || lock(&node.space).sample(&node.config.node.data_dir, node.clock.now());
-        // An error means that the runtime is shutting down.
-        let _ = spawn_blocking(sample).await;
     }
 }
