@@ -6,6 +6,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use d_engine::NodeConfig;
+use d_engine_core::snapshot::manifest::Manifest;
 use d_engine_core::snapshot::{SnapshotFooter, SnapshotReader, SnapshotWriter};
 use d_engine_core::{
     Direction, Entry, EntryKind, Error, HardState, KeyRange, KvAnswer, KvCommand, KvOutcome, KvQuery, KvStore,
@@ -69,6 +70,19 @@ pub fn slot(data: &[u8]) {
         let encoded = slots::encode(TAG, newest.generation, &newest.payload).expect("a payload that was there fits");
         let again = slots::load(TAG, &[encoded, vec![0; slots::SLOT_LEN * 3]].concat()).expect("a slot loads");
         assert_eq!(again, newest, "a slot survives its encoding");
+    }
+}
+
+/// The manifest of a snapshot directory: any bytes, and any entries behind a valid header.
+pub fn manifest(data: &[u8]) {
+    let _ = Manifest::decode(data);
+    let bytes = [b"dengtree\x01", &(data.len() as u32).to_le_bytes()[..], data].concat();
+    let Ok(manifest) = Manifest::decode(&bytes) else { return };
+    assert_eq!(manifest.encode(), bytes, "a manifest has one encoding");
+    let mut seen = std::collections::BTreeSet::new();
+    for path in manifest.directories().chain(manifest.files().map(|(path, _)| path)).map(std::path::Path::new) {
+        assert!(path.components().all(|part| matches!(part, std::path::Component::Normal(_))), "{path:?} escapes");
+        assert!(seen.insert(path), "{path:?} is listed twice");
     }
 }
 

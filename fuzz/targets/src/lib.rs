@@ -13,7 +13,7 @@ mod source;
 mod wal;
 
 pub use backup::backup;
-pub use codecs::{command, config, entry, machine, slot, snapshot, wire};
+pub use codecs::{command, config, entry, machine, manifest, slot, snapshot, wire};
 pub use node::raft;
 pub use seeds::seeds;
 pub use wal::wal;
@@ -27,6 +27,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("wal", wal),
     ("slot", slot),
     ("snapshot", snapshot),
+    ("manifest", manifest),
     ("command", command),
     ("machine", machine),
     ("wire", wire),

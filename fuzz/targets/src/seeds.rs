@@ -14,6 +14,7 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
         "wal" => wal(),
         "slot" => slots(),
         "snapshot" => snapshot(),
+        "manifest" => manifest(),
         "command" => command(),
         "machine" => machine(),
         "wire" => wire(),
@@ -39,6 +40,15 @@ fn membership(kinds: &[MemberKind]) -> Membership {
     let member =
         |(node, kind): (u64, &MemberKind)| Member::new(node, 100 + u128::from(node), format!("n{node}:1"), *kind);
     Membership::new(7, (1..).zip(kinds).map(member).collect(), ClusterSettings::new(500, 500, 1))
+}
+
+/// The directory `db`, followed by one file.
+fn manifest() -> Vec<Vec<u8>> {
+    let entries = |path: &str| {
+        [&b"\x02\0\0\0db\0"[..], &(path.len() as u32).to_le_bytes(), path.as_bytes(), &[1], &3_u64.to_le_bytes()]
+            .concat()
+    };
+    ["db/a", "db/ü", "db/..", "db/../a", "db//a", "db/.", "/a", "db", "e", "e/a"].map(entries).into()
 }
 
 fn entry() -> Vec<Vec<u8>> {

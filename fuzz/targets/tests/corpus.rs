@@ -45,7 +45,7 @@ macro_rules! replays {
     };
 }
 
-replays! { entry wal slot snapshot command machine wire raft config backup }
+replays! { entry wal slot snapshot manifest command machine wire raft config backup }
 
 /// `cargo run -p fuzz-targets -- fuzz/corpus` writes them.
 #[test]
