@@ -152,6 +152,10 @@ const LOG_ADVICE: &str = "Mount the log's volume or connect its database, and st
     set repair.automatic = true, or empty the data directory and run `d-engine member replace`. If no majority is left, \
     salvage the state with `d-engine recover`. If the node crashed during its first start and never had data, empty the directory";
 
+/// Advice for a state that is missing or was rolled back.
+const STATE_ADVICE: &str = "Nothing was changed. Mount the state's volume or connect its database, and start the node again. \
+    If the state is lost, the node needs a peer or a backup: set repair.automatic = true, or restore a backup if no other member is left";
+
 /// The reason why a node cannot start from its data directory. The directory has not been changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -211,7 +215,7 @@ pub enum StartError {
     },
     /// The state machine is behind the start of the log, and no snapshot covers the gap.
     #[error("the log starts after entry {purged}, but the state machine's last applied entry is {applied}, and no \
-        snapshot covers the gap. {advice}", advice = ADVICE)]
+        snapshot covers the gap. {advice}", advice = STATE_ADVICE)]
     StateBehindLog {
         /// The last entry purged from the log.
         purged: LogId,
@@ -257,7 +261,7 @@ impl StartError {
     /// Returns the message without the advice for an operator.
     pub fn cause(&self) -> String {
         let message = self.to_string();
-        let cause = message.strip_suffix(ADVICE).or(message.strip_suffix(LOG_ADVICE));
+        let cause = [ADVICE, LOG_ADVICE, STATE_ADVICE].iter().find_map(|advice| message.strip_suffix(advice));
         cause.map_or(&*message, |cause| cause.trim_end_matches(['.', ' '])).to_owned()
     }
 }

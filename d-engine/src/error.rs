@@ -227,7 +227,7 @@ pub enum StartupError {
 
 const STORAGE_REMEDY: Remedy = Remedy(
     "start the node with repair.automatic = true, or replace it (`d-engine member replace`). If a majority is damaged, \
-     salvage the state with `d-engine recover`",
+     salvage the state with `d-engine recover`, or restore a backup",
 );
 
 /// Returns the remedy for a damaged data directory, unless the store has given one.

@@ -379,7 +379,8 @@ impl Node {
     /// Takes a snapshot of this node's state, waits until it is durable, and returns the id of the last entry that it includes.
     ///
     /// The node also takes snapshots automatically, as configured in the `snapshot` section. After a snapshot, it purges the log entries
-    /// that the snapshot covers and that no replica still needs.
+    /// that the snapshot covers and that no replica still needs. For a [durable state](crate::StateMachine::has_durable_state), this
+    /// is only a flush and a record of the position; use [`fetch_snapshot`](Self::fetch_snapshot) for a copy.
     ///
     /// # Errors
     /// Returns [`ClientError::Unavailable`] with the cause if the snapshot fails. The node keeps running.

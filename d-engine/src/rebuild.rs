@@ -286,7 +286,7 @@ impl Making<'_> {
     /// Keeps what was built in the snapshot store as the snapshot of `at`.
     fn keep(&self, snapshots: &SnapshotStore, at: LogId, sum: SnapshotChecksum) -> Result<Arc<Record>, Error> {
         let configuration = Configuration { index: at.index, membership: self.membership.clone() };
-        snapshots.keep_built(at, &configuration, sum, None)?;
+        snapshots.keep_portable(at, &configuration, sum)?;
         snapshots.newest().ok_or_else(|| Error::invalid("the snapshot is missing from the snapshot store"))
     }
 

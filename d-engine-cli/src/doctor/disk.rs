@@ -143,6 +143,10 @@ impl<'a> Disk<'a> {
         self.growth += match directory.holds.as_str() {
             // It is purged after the next snapshot.
             "log" | "" => subject.settings.snapshot_bytes,
+            // A local snapshot may hold only a position, but a peer or a backup needs a copy of the data.
+            "snapshots" if subject.data_on_disk && directory.used < 1 << 20 => {
+                subject.host.directories.iter().find(|other| other.holds == "kv").map_or(0, |kv| kv.used)
+            }
             // A new snapshot and a new store are written before the old ones are removed.
             "snapshots" | "kv" => directory.used,
             _ => 0,

@@ -17,6 +17,7 @@ pub(crate) mod recent;
 mod reclaim;
 pub(crate) mod replay_guard;
 pub(crate) mod snapshots;
+pub(crate) mod state_files;
 pub(crate) mod ticks;
 mod trimmer;
 mod waiters;
@@ -160,7 +161,7 @@ impl Applier {
         }
         self.jobs = jobs;
         match &self.failed {
-            None => self.snapshots.maybe_begin(&*self.log, events),
+            None => self.snapshots.maybe_begin(&*self.log),
             Some(why) => self.snapshots.refuse_waiting(why),
         }
         self.tick(events);
@@ -205,8 +206,8 @@ impl Applier {
             guard.end(&state, self.snapshots.last_command().index);
         }
         // A custom state machine may write by path, and so into a directory that has taken the place of the node's.
-        let store = &self.snapshots.store;
-        let flush = || if store.check_place().is_ok() { store.flush_at_shutdown(&*self.machine) } else { Ok(()) };
+        let Snapshots { store, files, .. } = &self.snapshots;
+        let flush = || if store.check_place().is_ok() { files.flush_if_it_fits(&*self.machine) } else { Ok(()) };
         if (self.failed.is_none() || self.gave_up)
             && let Err(error) = flush().and_then(|()| self.machine.stop())
         {
@@ -250,8 +251,7 @@ impl Applier {
                 self.snapshots.store.discard(last_included, has_state);
             }
             ApplyJob::Snapshot { freshness, reply } => self.snapshots.request(freshness, reply),
-            ApplyJob::Built(built) if self.failed.is_none() => self.snapshots.built(built, events),
-            ApplyJob::Built(built) => self.snapshots.built_after_failure(built, events),
+            ApplyJob::Built(built) => self.snapshots.built(built, self.failed.is_some()),
             ApplyJob::Fail { why } => self.fail(why),
         }
     }

@@ -43,7 +43,7 @@ struct Flags {
 impl Reclaim {
     /// Starts from the largest copy of the state on disk, because the state may have shrunk just before the node stopped.
     pub(super) fn new(snapshots: &Snapshots, cache_bytes: u64) -> Self {
-        let peak = snapshots.last_size().max(snapshots.store.saved_copy_bytes(&*snapshots.machine));
+        let peak = snapshots.last_size().max(snapshots.files.saved_copy_bytes(&*snapshots.machine));
         Self {
             sizes: Sizes { peak, ..Sizes::default() },
             trimmer: CacheTrimmer::new(cache_bytes),
@@ -86,10 +86,10 @@ impl Reclaim {
     fn release(&mut self, snapshots: &Snapshots, has_shrunk: bool) {
         let (node, machine, flags) = (snapshots.node, Arc::clone(&snapshots.machine), Arc::clone(&self.flags));
         let warn = move |why: String| tracing::warn!(node, why, "failed to free the space of deleted data");
-        let store = Arc::clone(&snapshots.store);
+        let files = Arc::clone(&snapshots.files);
         let must_release = flags.owes_release.swap(false, Ordering::Relaxed) || has_shrunk;
         let release = move || {
-            if must_release && let Err(error) = store.release_space_of(&*machine) {
+            if must_release && let Err(error) = files.release_space_of(&*machine) {
                 flags.owes_release.store(is_disk_full(&error), Ordering::Relaxed);
                 flags.has_failed.store(is_disk_full(&error), Ordering::Relaxed);
                 warn(error.to_string());
@@ -97,7 +97,7 @@ impl Reclaim {
             // Only the store knows what its copy needs, and it checks that before it starts.
             if let Err(error) = machine.reclaim_space(&|| flags.is_cancelled.load(Ordering::Relaxed)) {
                 if is_disk_full(&error) {
-                    store.make_room_for_store();
+                    files.make_room();
                 }
                 flags.has_failed.store(true, Ordering::Relaxed);
                 warn(error.to_string());

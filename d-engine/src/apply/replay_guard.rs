@@ -112,6 +112,10 @@ impl State<'_> {
     }
 
     fn checksum(&self) -> Option<String> {
+        // Such a state machine is asked for a snapshot only on demand, and has promised to keep its `last_applied`.
+        if self.machine.has_durable_state() {
+            return None;
+        }
         self.snapshots.check_place().ok()?;
         let dir = self.snapshots.begin_build().ok()?;
         let written =

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use super::*;
 use crate::NodeConfig;
-use crate::apply::snapshots::{Label, Progress};
+use crate::apply::snapshots::{Label, Parts};
 use crate::apply::worker::ApplyWorker;
 use crate::event_loop::Bounds;
 use crate::snapshots::store::SnapshotStore;
@@ -61,17 +61,16 @@ fn a_machine_that_is_never_idle_is_asked_what_is_due_after_each_round() {
     queue.close();
     let dir = tempfile::tempdir().unwrap();
     let store = Arc::new(SnapshotStore::temporary(dir.path().join("snapshots"), 1));
-    let snapshots = Snapshots {
+    let parts = Parts {
         work: Arc::default(),
         node: 1,
         machine: machine.clone(),
-        policy: NodeConfig::for_dir(dir.path()).snapshot,
         runtime: tokio.handle().clone(),
         queue: Arc::clone(&queue),
         events: std::sync::Weak::new(),
-        progress: Progress::new(Label::default(), &store, false),
-        store,
+        files: Arc::new(crate::apply::state_files::StateFiles::new(None, store)),
     };
+    let snapshots = Snapshots::new(parts, &NodeConfig::for_dir(dir.path()), Label::default());
     let (_leader, leadership) = watch::channel(Leadership { term: 1, leader: Some(1) });
     let log = MemStorageEngine::new().log_store();
     let handler = Applier::new(log, &Default::default(), Arc::default(), snapshots, Ticks::new(1, clock, leadership));

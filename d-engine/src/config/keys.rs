@@ -255,11 +255,10 @@ sections! {
         /// This key applies to the built-in key-value store, unless the application constructs that state machine itself. Snapshots from
         /// other nodes can be read regardless of this setting.
         compression: Compression = Compression::None;
-        /// Keep a checkpoint of the store as the local snapshot, instead of a second copy of the data.
+        /// Take local snapshots: flush the key-value store and record its position, instead of keeping a second copy of the data.
         ///
-        /// Only `rocksdb` supports this, and only if `kv` and `snapshots` are on one file system. A checkpoint shares the store's files,
-        /// so repairing damaged data requires a peer or a backup. Only one snapshot is kept, whatever `kept` says.
-        /// Versions before 0.3.3 cannot open the directory afterwards.
+        /// Recommended for clusters on `redb` or `rocksdb`; the other built-in engines ignore it. Repairing damaged data then requires a peer
+        /// or a backup. Only one snapshot is kept, whatever `kept` says.
         checkpoints: bool = false;
     }
 

@@ -13,7 +13,7 @@ use super::volume;
 use crate::damage::{DAMAGED, Marker, REPAIR, is_disk_full, reached, space_advice};
 use crate::data_dir::machine_name::MACHINE;
 use crate::snapshots::store::check::newest_bytes;
-use crate::util::fs::{free_bytes, io_error, make_dir_all, sync_dir};
+use crate::util::fs::{free_bytes, io_error, make_dir_all, size_on_disk, sync_dir};
 use crate::{NodeConfig, StartupError};
 
 /// The files that describe the stores.
@@ -77,8 +77,8 @@ pub(crate) fn check_limit(config: &NodeConfig, marker: &Marker) -> Result<(), St
 /// Whether `dir` has room for a new snapshot and a new state next to the damaged files, judging by the size of the newest snapshot.
 /// A rebuild that runs out of space has already set the old state aside.
 pub(crate) fn has_room(dir: &Path) -> bool {
-    let snapshot_bytes = newest_bytes(&dir.join("snapshots"));
     let state = if dir.join("state").exists() { "state" } else { "kv" };
+    let snapshot_bytes = newest_bytes(dir).unwrap_or_else(|| size_on_disk(&dir.join(state)));
     [state, "snapshots"].iter().all(|name| free_bytes(&volume::place_of(dir, name)) > snapshot_bytes.saturating_mul(2))
 }
 

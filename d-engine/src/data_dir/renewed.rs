@@ -8,15 +8,17 @@ use super::repair_marker::read_marker;
 use super::{quarantine, volume};
 use crate::damage::{Damage, Journal, Marker, Method, Stage, read_patiently};
 use crate::error::StartupStep;
+use crate::snapshots::store::check::is_state_the_only_copy;
+use crate::util::fs::parent;
 use crate::{NodeConfig, StartupError};
 
-/// Opens the key-value store of a node without `repair.automatic`. A corrupt one is rebuilt all the same, because that needs no other
+/// Opens the key-value store of a node without `repair.automatic`. A corrupt one is rebuilt all the same, if that needs no other
 /// node. Blocks.
 pub(crate) fn open_or_rebuild<S>(config: &NodeConfig, open: impl Fn(&Path) -> Result<S>) -> Result<S, StartupError> {
     const KV: &str = "kv";
     let dir = &config.node.data_dir;
     let damage = match read_patiently(|| false, || open(&dir.join(KV))) {
-        Err(damage @ Error::Corrupt { .. }) => damage,
+        Err(damage @ Error::Corrupt { .. }) if !is_state_the_only_copy(dir) => damage,
         opened => return opened.map_err(StartupStep::OpeningKvStore.failed()),
     };
     let marker = Marker::found(dir, Damage::State, &StartupStep::OpeningKvStore.failed()(damage).cause());
@@ -63,12 +65,16 @@ pub(crate) fn begin_rebuild(dir: &Path, marker: &Marker, names: &[impl AsRef<str
 /// ```
 ///
 /// # Errors
-/// Returns the errors of `open`. Corruption is returned only if the directory cannot be moved.
+/// Returns the errors of `open`. Corruption is returned only if the directory cannot be moved, or if the snapshots next to it
+/// [hold no copy](crate::StateMachine::has_durable_state) of the state.
 pub fn open_renewed<S>(dir: &Path, open: impl Fn(&Path) -> Result<S>) -> Result<S> {
     let damage = match volume::check_whole(dir).and_then(|()| open(dir)) {
         Err(damage @ Error::Corrupt { .. }) => damage,
         opened => return opened,
     };
+    if is_state_the_only_copy(parent(dir)) {
+        return Err(damage);
+    }
     let aside = volume::unused(&d_engine_core::compat::with_added_extension(dir, "damaged"));
     if volume::move_out(dir, &aside).is_err() {
         return Err(damage);

@@ -17,8 +17,10 @@ use crate::apply::snapshots::Label;
 use crate::damage::{Marker, Stage, reached, unless_panic};
 use crate::data_dir::{cluster_id, machine_name, traces};
 use crate::error::StartupStep;
+use crate::snapshots::store::check::verify;
 use crate::snapshots::store::{Configuration, Record, SnapshotStore, volatile};
 use crate::util::clock::Clock;
+use crate::util::fs::parent;
 use crate::{NodeConfig, StartupError};
 
 /// A consensus core that is ready to run.
@@ -165,7 +167,7 @@ fn restore(
     }
     restored.last_applied = with_term_from_log(machine, &restored.log);
     // The machine's last writes before a crash may be lost, and the log that would give them again purged. Unless the newest snapshot
-    // reaches the purge boundary, the start is then refused.
+    // holds the state and reaches the purge boundary, the start is then refused.
     let purged = restored.log.purged.index;
     if restored.last_applied.index < purged
         && let Some((record, path)) = snapshots.newest_path().filter(|(record, _)| record.at().index >= purged)
@@ -186,7 +188,9 @@ fn restore(
 
 /// Installs the snapshot that is marked; false: the machine refuses the file, and its old state stays.
 fn install_marked(machine: &dyn StateMachine, record: &Record, path: PathBuf, runtime: &Handle) -> Result<bool, Error> {
-    match runtime.block_on(install_snapshot(machine, &record.metadata, path)) {
+    match verify_directory(record, &path)
+        .and_then(|()| runtime.block_on(install_snapshot(machine, &record.metadata, path)))
+    {
         Ok(()) => Ok(true),
         Err(error @ (Error::Corrupt { .. } | Error::Invalid { .. } | Error::Unsupported { .. })) => {
             tracing::error!(%error, "failed to install a received snapshot; keeping the previous state");
@@ -214,6 +218,7 @@ fn install(
     if machine.key_value_counts().is_some_and(|counts| counts.memory_bytes.is_some()) {
         crate::host::data_fit::check_file(path).map_err(crate::host::data_fit::as_error)?;
     }
+    verify_directory(record, path)?;
     let installing = match is_durable {
         true => machine.apply_snapshot_from_file(&record.metadata, path.to_path_buf()),
         false => machine.reload_snapshot(&record.metadata, path.to_path_buf()),
@@ -223,6 +228,8 @@ fn install(
     };
     let mut sum = d_engine_core::snapshot::ChecksumWriter::new(std::io::sink());
     let is_intact = match std::fs::File::open(path).and_then(|mut file| std::io::copy(&mut file, &mut sum)) {
+        // The node has no checksums of a local snapshot's links, so only the state machine can find damage in them.
+        _ if record.metadata.is_directory => record.is_portable() || !crate::damage::is_damage(&error),
         Ok(_) => sum.finish().1 == record.digest,
         Err(missing) if missing.kind() == std::io::ErrorKind::NotFound => false,
         Err(_) => return Err(error),
@@ -236,6 +243,11 @@ fn install(
         )),
         () => error,
     })
+}
+
+/// The state machine's checksum of a directory need not cover the contents, so the node verifies them before it passes `path` on.
+fn verify_directory(record: &Record, path: &Path) -> Result<(), Error> {
+    if record.metadata.is_directory { verify(parent(path), &mut ()).map(drop) } else { Ok(()) }
 }
 
 /// The last applied entry with the configuration as of it.
@@ -309,7 +321,7 @@ mod tests {
         let metadata = d_engine_core::SnapshotMetadata::new(AT, membership(), sum, bytes.len() as u64);
         let digest = SnapshotChecksum::new(sum.as_ref().try_into().unwrap());
         let store = SnapshotStore::open(&dir.join("snapshots"), 1, CLUSTER).unwrap();
-        let (turn, _) = store.begin_receiving(Record { metadata, digest }).unwrap();
+        let (turn, _) = store.begin_receiving(Record::portable(metadata, digest)).unwrap();
         store.receive(turn, 0, &bytes).unwrap();
         store.mark_received(turn).unwrap();
     }

@@ -19,7 +19,8 @@ use super::recovery::{Recovered, Stores, recover};
 use super::shutdown::Shutdown;
 use crate::apply::checks::Checks;
 use crate::apply::replay_guard::{ReplayGuard, State};
-use crate::apply::snapshots::{Progress, Snapshots};
+use crate::apply::snapshots::{self, Snapshots};
+use crate::apply::state_files::StateFiles;
 use crate::apply::ticks::Ticks;
 use crate::apply::worker::ApplyWorker;
 use crate::apply::{Applier, ApplyQueue};
@@ -160,6 +161,7 @@ async fn run(setup: Setup) -> Started {
     let work = Arc::new(Work::default());
     let rejoining = recovered.repair.filter(|marker| marker.stage == Stage::Rejoining);
     let may_rejoin = rejoining.is_some() || config.repair.automatic && view.status().identity.cluster == 0;
+    let state_files = StateFiles::new((!is_volatile).then(|| config.node.data_dir.clone()), Arc::clone(&snapshots));
     let node = Arc::new_cyclic(|node| {
         NodeCore::new(node_core::Parts {
             transport: connect(node, &events, &view, router.clone(), &config, names.clone(), listener),
@@ -167,6 +169,7 @@ async fn run(setup: Setup) -> Started {
             events: Arc::clone(&events),
             view: Arc::clone(&view),
             snapshots: Arc::clone(&snapshots),
+            state_files: Arc::new(state_files),
             applied: Arc::clone(&applied),
             clock: Arc::clone(&clock),
             work: Arc::clone(&work),
@@ -190,19 +193,17 @@ async fn run(setup: Setup) -> Started {
     let disk = Disk::new(Arc::clone(&log), meta, runtime.clone(), work.clone(), snapshots.clone(), setup.disk_delay);
     let checks = Checks::new(&view, &events, recovered.applied.at.index, &node.config);
     let has_restarted = view.status().last.index > 0 || may_rejoin;
-    let progress = Progress::new(recovered.applied, &snapshots, node.config.scales_snapshot_entries());
-    let log_sizes = progress.sizes();
-    let policy = Snapshots {
+    let parts = snapshots::Parts {
         node: node.id(),
         machine,
-        policy: node.config.snapshot.clone(),
+        files: Arc::clone(&node.state_files),
         runtime: runtime.clone(),
         queue: Arc::clone(&apply_queue),
         events: Arc::downgrade(&events),
-        progress,
-        store: Arc::clone(&snapshots),
         work: Arc::clone(&work),
     };
+    let policy = Snapshots::new(parts, &node.config, recovered.applied);
+    let log_sizes = policy.log_sizes();
     let ticks = Ticks::new(node.id(), Arc::clone(&clock), view.leadership());
     let mut applier = Applier::new(log.clone(), &node.config.storage, applied.clone(), policy, ticks);
     applier.promotions = Arc::clone(&view.promotions);

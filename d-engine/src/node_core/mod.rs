@@ -22,6 +22,7 @@ use crate::NodeConfig;
 use crate::apply::access_floor::AccessFloor;
 use crate::apply::machine::MachineHandle;
 use crate::apply::read_pool::ReadPool;
+use crate::apply::state_files::StateFiles;
 use crate::event_loop::EventLoop;
 use crate::metrics::{StorageSizes, Work};
 use crate::snapshots::store::SnapshotStore;
@@ -60,6 +61,7 @@ pub(crate) struct NodeCore {
     pub(crate) view: Arc<View>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) snapshots: Arc<SnapshotStore>,
+    pub(crate) state_files: Arc<StateFiles>,
     applied: Arc<AtomicU64>,
     clock: Arc<dyn Clock>,
     work: Arc<Work>,
@@ -105,6 +107,7 @@ pub(crate) struct Parts {
     pub(crate) view: Arc<View>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) snapshots: Arc<SnapshotStore>,
+    pub(crate) state_files: Arc<StateFiles>,
     pub(crate) applied: Arc<AtomicU64>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) work: Arc<Work>,
@@ -134,6 +137,7 @@ impl NodeCore {
             view: parts.view,
             transport: parts.transport,
             snapshots: parts.snapshots,
+            state_files: parts.state_files,
             clock: parts.clock,
             work: parts.work,
             applied,

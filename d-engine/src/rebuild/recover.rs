@@ -29,6 +29,7 @@ use crate::error::StartupStep;
 use crate::lifecycle::recovery::{Stores, boot, recover};
 use crate::snapshots::archive::{SaveOptions, save};
 use crate::snapshots::store::Configuration;
+use crate::transport::snapshots::owned_by;
 use crate::util::clock::{BootClock, Clock as _};
 use crate::util::fs::FileLock;
 use crate::{NodeConfig, NodeId, StartupError};
@@ -251,12 +252,13 @@ impl Survivor {
 
     /// Takes a snapshot of the applied state, for use with [`archive::save`](crate::archive::save).
     ///
-    /// Log entries after [`applied`](Survivor::applied) are not included.
+    /// Log entries after [`applied`](Survivor::applied) are not included. If the snapshot has several files, the directory stays
+    /// locked until the result is dropped.
     ///
     /// # Errors
     /// Fails if no entries have been applied, or if the temporary snapshot cannot be written to the data directory.
     pub async fn into_snapshot(self) -> Result<Box<dyn SnapshotSource>, RebuildError> {
-        blocking(move || self.snapshot().map_err(RebuildError::storage("taking a snapshot"))).await
+        blocking(move || Ok(owned_by(self.snapshot().map_err(RebuildError::storage("taking a snapshot"))?, self))).await
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, Error> {

@@ -19,9 +19,10 @@ use crate::NodeId;
 use crate::apply::last_applied::{apply_and_advance, generate_snapshot, install_snapshot};
 use crate::data_dir::machine_name;
 use crate::snapshots::archive::{Archive, ArchiveHead, SaveOptions, check_place, save};
-use crate::snapshots::store::{Configuration, SnapshotStore, settle_data};
-use crate::transport::snapshots::source;
-use crate::util::fs::{io_error, parent};
+use crate::snapshots::store::building::settle_export;
+use crate::snapshots::store::{Configuration, SnapshotStore};
+use crate::transport::snapshots::{owned_by, source};
+use crate::util::fs::parent;
 
 /// Applies `entries` to the state in `base`, and saves the result as a new archive at `out`.
 ///
@@ -115,15 +116,15 @@ impl Loaded {
         if let Some(found) = head.names.as_ref().filter(|found| !names.may_read(&found.state_machine)) {
             return Err(other_machine(base, &found.state_machine));
         }
-        let file = scratch.subdirectory("base").map_err(failed)?.join("snapshot.bin");
-        base.extract(&file).map_err(failed)?;
-        match runtime.block_on(install_snapshot(&*stores.machine, &head.metadata, file.clone())) {
+        let extracted = scratch.subdirectory("base").map_err(failed)?;
+        let path = base.extract(&extracted).map_err(failed)?;
+        match runtime.block_on(install_snapshot(&*stores.machine, &head.metadata, path)) {
             // The checksums show that these are the bytes that some state machine wrote.
             Err(Error::Corrupt { .. }) if head.names.is_none() => return Err(other_machine(base, UNNAMED_MACHINE)),
             installed => installed.map_err(failed)?,
         }
         // This only frees space early; the working directory is removed in any case.
-        let _ = std::fs::remove_file(file);
+        let _ = std::fs::remove_dir_all(extracted);
         let (at, membership) = (head.metadata.last_included, head.metadata.membership);
         let replayer = Replayer::new(Arc::clone(&stores.machine), runtime, at, membership);
         Ok(Self { replayer, node: head.node, names, _stores: stores, scratch })
@@ -134,7 +135,7 @@ impl Loaded {
         let place = self.scratch.subdirectory("result")?;
         let snapshot = snapshot_of(&**machine, *applied, runtime, membership, place, self.node, self.names.clone())?;
         machine.stop()?;
-        Ok(snapshot)
+        Ok(owned_by(snapshot, self))
     }
 }
 
@@ -226,7 +227,7 @@ fn check_level(membership: &Membership) -> Result<(), Error> {
     )))
 }
 
-/// Takes a snapshot of a state machine in the directory `place`, which is removed at once; the open file stays readable.
+/// Takes a snapshot of a state machine in the directory `place`, which is removed as soon as the result no longer needs it.
 pub(super) fn snapshot_of(
     machine: &dyn StateMachine,
     at: LogId,
@@ -236,12 +237,12 @@ pub(super) fn snapshot_of(
     node: NodeId,
     names: PartNames,
 ) -> Result<Box<dyn SnapshotSource>, Error> {
-    let place = SnapshotStore::temporary(place, 1);
+    let place = Arc::new(SnapshotStore::temporary(place, 1));
     let sum = write_snapshot(machine, at, runtime, &place.begin_build()?)?;
-    place.keep_built(at, &Configuration { index: at.index, membership: membership.clone() }, sum, None)?;
+    place.keep_portable(at, &Configuration { index: at.index, membership: membership.clone() }, sum)?;
     let newest = place.open_newest()?;
-    let (record, file) = newest.ok_or_else(|| Error::invalid("the snapshot disappeared after it was written"))?;
-    Ok(source(node, names, &record, file, u64::MAX))
+    let opened = newest.ok_or_else(|| Error::invalid("the snapshot disappeared after it was written"))?;
+    Ok(source(node, names, opened, u64::MAX))
 }
 
 /// Writes the current state into `dir`, and returns what another state machine needs to install it.
@@ -253,9 +254,7 @@ pub(super) fn export(
     dir: &Path,
 ) -> Result<(SnapshotMetadata, PathBuf), Error> {
     let sum = write_snapshot(machine, at, runtime, dir)?;
-    let path = settle_data(dir)?;
-    let size = std::fs::metadata(&path).map_err(io_error("reading", &path))?.len();
-    Ok((SnapshotMetadata::new(at, membership.clone(), sum, size), path))
+    settle_export(dir, SnapshotMetadata::new(at, membership.clone(), sum, 0))
 }
 
 /// Writes the current state into `dir`.

@@ -228,8 +228,7 @@ fn fill(making: Making<'_>, mut archive: Archive, request: &Restore) -> Result<N
 /// Copies the archive's snapshot into the new directory's snapshot store.
 fn copy_snapshot(making: &Making<'_>, archive: &mut Archive) -> Result<(SnapshotStore, Arc<Record>, PathBuf), Error> {
     let snapshots = making.snapshots()?;
-    let path = snapshots.begin_build()?.join("snapshot");
-    archive.extract(&path)?;
+    let path = archive.extract(&snapshots.begin_build()?)?;
     let head = archive.head();
     let record = making.keep(&snapshots, head.metadata.last_included, head.metadata.checksum)?;
     if record.digest != head.digest {

@@ -175,7 +175,7 @@ impl Repair<'_> {
             .on_disk(move |dir, _| {
                 volume::stage(&dir.join("snapshots"), &dir.join(INCOMING))?;
                 let store = SnapshotStore::open(&dir.join(INCOMING), 1, cluster)?;
-                let (turn, _) = store.begin_receiving(Record { metadata, digest })?;
+                let (turn, _) = store.begin_receiving(Record::portable(metadata, digest))?;
                 Ok((Arc::new(store), turn))
             })
             .await?;
@@ -189,7 +189,13 @@ impl Repair<'_> {
             };
             let (store, start) = (Arc::clone(&store), offset);
             offset += chunk.len() as u64;
-            StartupStep::RepairingDirectory.run(move || store.receive(turn, start, &chunk)).await?;
+            let receive = move || match store.receive(turn, start, &chunk) {
+                Err(malformed @ Error::Corrupt { .. }) => Ok(Err(malformed.to_string())),
+                received => received.map(Ok),
+            };
+            if let Err(why) = StartupStep::RepairingDirectory.run(receive).await? {
+                return Ok(Err(why));
+            }
         }
         self.on_disk(move |dir, _| match store.mark_received(turn) {
             Err(error @ Error::Corrupt { .. }) => Ok(Err(error.to_string())),

@@ -3,7 +3,7 @@
 //! | Damage | Repair | Requires |
 //! |---|---|---|
 //! | Entries that the node's own snapshot covers | Purge them | Nothing |
-//! | The state machine's files | Rebuild them from the node's own snapshot and log | Nothing |
+//! | The state machine's files | Rebuild them from the node's own snapshot and log | A snapshot that holds the state |
 //! | Other entries, a snapshot, or a diverged state | Install a peer's snapshot; later entries and the incarnation stay | One peer |
 //! | Anything else | Set the stores aside and rejoin as a new incarnation | A leader |
 //!
@@ -39,6 +39,7 @@ use crate::data_dir::{quarantine, restore_marker, volume};
 use crate::error::{StartupStep, blocking};
 use crate::file_names::{LOG, ORIGIN, PROGRESS};
 use crate::open::Parts;
+use crate::snapshots::store::check::is_state_the_only_copy;
 use crate::standing::survey::{Others, Survey};
 use crate::transport::in_process::LocalRouter;
 use crate::{NodeConfig, StartupError};
@@ -307,8 +308,9 @@ impl<'a> Repair<'a> {
             return Ok(());
         }
         quarantine::check_limit(self.config, &self.marker)?;
+        let is_only_copy = self.on_disk(|dir, _| Ok(is_state_the_only_copy(dir))).await?;
         match intact {
-            Some(_held) if damage == Damage::State && !parts.is_machine_given() => {
+            Some(_held) if damage == Damage::State && !parts.is_machine_given() && !is_only_copy => {
                 (self.marker.peers, self.marker.stage) = (self.others.addresses(), Stage::Rebuilding);
                 let names = parts.machine_files();
                 return self.on_disk(move |dir, marker| begin_rebuild(dir, marker, &names)).await;

@@ -3,7 +3,6 @@
 //! A node that can start without its repair never waits for it, because the others may need the node for a quorum.
 
 use d_engine_core::{Error, Result, Scrubber};
-use d_engine_kv::checkpoint;
 use tokio::runtime::Handle;
 
 use super::from_peer::Intact;
@@ -13,7 +12,7 @@ use crate::damage::{Damage, Journal, Marker, Method, is_damage, unless_panic};
 use crate::data_dir::quarantine::has_room;
 use crate::error::{StartupStep, blocking};
 use crate::open::Parts;
-use crate::snapshots::store::check::stored;
+use crate::snapshots::store::check::can_rebuild_state;
 use crate::{NodeConfig, StartupError};
 
 /// What a start finds in the stores that a marker concerns.
@@ -39,10 +38,8 @@ impl Repair<'_> {
         } else if damage == Damage::State && !self.on_disk(|dir, _| Ok(has_room(dir))).await? {
             "the disk has no room for a second copy of the data".to_owned()
         } else {
-            // A checkpoint shares the damaged files, so a usable state makes way only for a peer's snapshot.
-            let has_checkpoint =
-                |dir: &std::path::Path| stored(&dir.join("snapshots")).pop().is_some_and(|it| checkpoint::is_in(&it));
-            let needs_peer = damage == Damage::State && self.on_disk(move |dir, _| Ok(has_checkpoint(dir))).await?;
+            // Without an independent copy, a usable state makes way only for a peer's snapshot.
+            let needs_peer = damage == Damage::State && !self.on_disk(|dir, _| Ok(can_rebuild_state(dir))).await?;
             let chosen = if needs_peer { self.copy_from_peer(parts).await } else { self.choose(damage, parts).await };
             match chosen {
                 Err(error @ (StartupError::RepairPending { .. } | StartupError::Damaged { .. }))

@@ -6,7 +6,7 @@
 //! magic "dengarch" | version u16 = 1 | flags u16 | length of the body u32 | crc32 of all of this and of the body
 //! body      time u64, Unix milliseconds | node u64 | SHA-256 of the snapshot | length u32 and bytes of SnapshotMetadata
 //!           with flag 1: length u32 and bytes of the backend's name | the same for the state machine's name
-//! snapshot  as the state machine wrote it, as many bytes as the metadata says
+//! snapshot  the state machine's file, or a manifest followed by its files; as many bytes as the metadata says
 //! trailer   SHA-256 of all bytes before it | magic "dengaend"
 //! ```
 //!
@@ -30,6 +30,7 @@ use d_engine_core::{
     Error, KEY_VALUE_MACHINE, Reader, Result, SnapshotChecksum, SnapshotMetadata, UNNAMED_MACHINE, checksum,
 };
 
+use super::sequence::Unpacker;
 use crate::util::fs::{create, io_error};
 pub(crate) use writer::check_place;
 pub use writer::{SaveOptions, save, write_to};
@@ -224,10 +225,16 @@ impl Archive {
         self.checksum
     }
 
-    /// Copies the snapshot into a file of its own.
-    pub(crate) fn extract(&mut self, path: &Path) -> Result<()> {
-        let mut file = create(path).map_err(io_error("creating", path))?;
-        std::io::copy(&mut self.snapshot()?, &mut file).map(drop).map_err(io_error("writing", path))
+    /// Copies the snapshot into the empty directory `dir`, and returns the path from which a state machine can install it.
+    pub(crate) fn extract(&mut self, dir: &Path) -> Result<PathBuf> {
+        if self.head.metadata.is_directory {
+            Unpacker::new(self.head.metadata.size).unpack(self.snapshot()?, dir)?;
+            return Ok(dir.to_path_buf());
+        }
+        let path = dir.join("snapshot.bin");
+        let mut file = create(&path).map_err(io_error("creating", &path))?;
+        std::io::copy(&mut self.snapshot()?, &mut file).map_err(io_error("writing", &path))?;
+        Ok(path)
     }
 
     /// Returns a blocking reader over the snapshot in the archive. Each call starts again at the beginning.

@@ -1,4 +1,5 @@
 //! Snapshots on disk, and archives of them.
 
 pub mod archive;
+mod sequence;
 pub(crate) mod store;

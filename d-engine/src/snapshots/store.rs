@@ -13,32 +13,32 @@
 //!
 //! Consensus decides what to install, send or purge, and when.
 
+pub(crate) mod building;
 pub(crate) mod check;
-mod checkpoints;
 mod files;
+mod local;
 mod place;
 mod receiving;
 mod removal;
 pub(crate) mod room;
 pub(crate) mod volatile;
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use d_engine_core::{Error, LogId, Membership, Result, SnapshotChecksum, SnapshotMetadata};
-use d_engine_kv::checkpoint;
+use d_engine_core::{Error, LogId, Membership, Result};
 use tokio::sync::oneshot;
 
 use files::DATA;
-pub(crate) use files::{Record, settle_data};
+pub(crate) use files::Record;
 use place::Place;
 use receiving::Receiving;
 
-use crate::damage::is_disk_full;
-use crate::util::fs::{create_dir, entries, io_error};
+use super::sequence::Sequence;
+use crate::util::fs::{entries, io_error};
 use crate::util::sync::lock;
 
 const BUILDING: &str = "building";
@@ -62,8 +62,15 @@ pub(crate) struct SnapshotStore {
     place: Place,
     budgets: room::Budgets,
     is_loading: AtomicBool,
-    portable_demands: Arc<()>,
-    is_state_damaged: AtomicBool,
+    demand: local::Demand,
+}
+
+/// A portable snapshot that stays readable until this is dropped.
+pub(crate) struct Opened {
+    pub(crate) record: Arc<Record>,
+    pub(crate) sequence: Sequence,
+    /// The files of a directory are opened one after another, so the store must keep them.
+    _reader: Option<Arc<Reader>>,
 }
 
 /// See [`SnapshotStore::begin_loading`].
@@ -92,6 +99,26 @@ struct Shelf {
     failure: Option<String>,
     /// The time of that failure, if it was a lack of room.
     lacked_room_at: Option<Instant>,
+    /// The directories that have been [opened](Opened).
+    readers: Vec<(LogId, Weak<Reader>)>,
+}
+
+/// Also keeps a temporary store from being removed.
+struct Reader {
+    _store: Arc<SnapshotStore>,
+}
+
+impl Shelf {
+    fn is_being_read(&self, at: LogId) -> bool {
+        self.readers.iter().any(|(read, reader)| *read == at && reader.strong_count() > 0)
+    }
+
+    /// Takes the `count` oldest snapshots off the shelf, except those that are being read.
+    fn take_oldest(&mut self, count: usize) -> Vec<Arc<Record>> {
+        let old: Vec<_> = self.kept.iter().take(count).filter(|it| !self.is_being_read(it.at())).cloned().collect();
+        self.kept.retain(|record| !old.contains(record));
+        old
+    }
 }
 
 /// A received snapshot that is marked as being installed.
@@ -164,18 +191,16 @@ impl SnapshotStore {
     }
 
     fn new(dir: PathBuf, is_temporary: bool, kept_max: usize, shelf: Shelf, place: Place) -> Self {
-        let (shelf, (receiving, is_loading, portable_demands, is_state_damaged)) = (shelf.into(), Default::default());
         Self {
             dir,
             is_temporary,
             kept_max,
-            shelf,
-            receiving,
+            shelf: Mutex::new(shelf),
+            receiving: Mutex::default(),
             place,
             budgets: room::Budgets::default(),
-            is_loading,
-            portable_demands,
-            is_state_damaged,
+            is_loading: AtomicBool::new(false),
+            demand: local::Demand::default(),
         }
     }
 
@@ -194,19 +219,22 @@ impl SnapshotStore {
         self.newest().map_or(0, |record| record.at().index)
     }
 
-    /// The newest snapshot and its file, which stays readable although the snapshot is removed meanwhile. `None` also as long
-    /// as a damaged one has not been replaced: a replica that got an older one would need another right after it. A checkpoint has
-    /// no such file.
-    pub(crate) fn open_newest(&self) -> Result<Option<(Arc<Record>, File)>> {
-        let shelf = lock(&self.shelf);
-        if !shelf.damaged.is_empty() {
-            return Ok(None);
-        }
-        let portable = shelf.kept.last().filter(|record| !checkpoint::is_in(&self.dir_of(record.at())));
+    /// Opens the newest snapshot if it is portable. Returns `None` also until a damaged one has been replaced, because a replica that
+    /// got an older one would need another right after it.
+    pub(crate) fn open_newest(self: &Arc<Self>) -> Result<Option<Opened>> {
+        let mut shelf = lock(&self.shelf);
+        let portable = shelf.kept.last().filter(|record| record.is_portable() && shelf.damaged.is_empty());
         let Some(record) = portable.cloned() else { return Ok(None) };
-        let path = self.dir_of(record.at()).join(DATA);
-        let file = self.place.with(&path, |path| File::open(path).map_err(io_error("opening", path)))?;
-        Ok(Some((record, file)))
+        let dir = self.dir_of(record.at());
+        if !record.metadata.is_directory {
+            let sequence = self.place.with(&dir, |dir| record.sequence(dir))?;
+            return Ok(Some(Opened { record, sequence, _reader: None }));
+        }
+        let reader = Arc::new(Reader { _store: Arc::clone(self) });
+        shelf.readers.retain(|(_, reader)| reader.strong_count() > 0);
+        shelf.readers.push((record.at(), Arc::downgrade(&reader)));
+        drop(shelf);
+        Ok(Some(Opened { sequence: record.sequence(&dir)?, record, _reader: Some(reader) }))
     }
 
     /// Index of the entry that is the configuration of a snapshot; 0: not known.
@@ -217,105 +245,35 @@ impl SnapshotStore {
     /// The time since the newest snapshot was stored or, without one, since the data directory was labelled. Zero if it is unknown.
     pub(crate) fn age(&self) -> Duration {
         let label = || (!self.is_temporary).then(|| self.dir.with_file_name("ENGINE"));
-        let path = self.newest_path().map(|(_, path)| path).or_else(label);
+        let path = self.newest().map(|record| self.dir_of(record.at()).join(DATA)).or_else(label);
         path.and_then(|path| fs::metadata(path).ok()?.modified().ok()?.elapsed().ok()).unwrap_or_default()
     }
 
     /// Removes all snapshots but the newest, once that has been verified. Blocks.
     fn remove_spares(&self) -> Result<()> {
         let kept = self.kept();
-        let Some((newest, spares)) = kept.split_last().filter(|(_, spares)| !spares.is_empty()) else { return Ok(()) };
+        let Some((newest, spares)) = kept.split_last() else { return Ok(()) };
+        if spares.iter().all(|spare| lock(&self.shelf).is_being_read(spare.at())) {
+            return Ok(());
+        }
         self.check(newest, &mut ())?;
-        lock(&self.shelf).kept.retain(|record| !spares.contains(record));
-        self.remove_old(spares.to_vec());
+        let mut shelf = lock(&self.shelf);
+        let count = shelf.kept.partition_point(|record| record.at().index < newest.at().index);
+        let old = shelf.take_oldest(count);
+        drop(shelf);
+        self.remove_old(old);
         Ok(())
     }
 
-    /// Where the newest snapshot's file is.
+    /// The newest snapshot and the path from which to install it, unless it is only a position.
     pub(crate) fn newest_path(&self) -> Option<(Arc<Record>, PathBuf)> {
-        let record = self.newest()?;
-        let path = self.dir_of(record.at()).join(DATA);
+        let record = self.newest().filter(|record| record.holds_state())?;
+        let path = record.path_in(&self.dir_of(record.at()));
         Some((record, path))
     }
 
     fn dir_of(&self, at: LogId) -> PathBuf {
         self.dir.join(name_of(at))
-    }
-
-    /// An empty directory for the state machine to write a snapshot into.
-    pub(crate) fn begin_build(&self) -> Result<PathBuf> {
-        self.place.hold()?;
-        let dir = self.dir.join(BUILDING);
-        self.place.remove(&dir)?;
-        self.place.with(&dir, |dir| create_dir(dir).map_err(io_error("making", dir)))?;
-        Ok(dir)
-    }
-
-    /// Begins a build, and calls `write` with its directory.
-    ///
-    /// Only the key-value machine gets a located path. Another one may pass the path to a child process, in which that is not valid.
-    pub(crate) fn build<T>(&self, is_key_value: bool, write: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
-        let dir = self.begin_build()?;
-        if is_key_value { self.place.with(&dir, write) } else { write(&dir) }
-    }
-
-    /// Verifies what the state machine has written and keeps it: the log may be purged up to `at` afterwards. The file is not read if
-    /// its `digest` is known.
-    pub(crate) fn keep_built(
-        &self,
-        at: LogId,
-        configuration: &Configuration,
-        checksum: SnapshotChecksum,
-        digest: Option<SnapshotChecksum>,
-    ) -> Result<()> {
-        if checksum.is_zero() {
-            return Err(Error::invalid("the state machine returned a snapshot without a checksum"));
-        }
-        let dir = self.dir.join(BUILDING);
-        let (digest, size) = self.place.with(&dir, |dir| {
-            let path = files::settle_data(dir)?;
-            let Some(digest) = digest else { return files::digest(&path) };
-            Ok((digest, fs::metadata(&path).map_err(io_error("reading", &path))?.len()))
-        })?;
-        let metadata = SnapshotMetadata::new(at, configuration.membership.clone(), checksum, size);
-        let record = Record { metadata, digest };
-        self.place
-            .with(&dir, |dir| files::save_index(dir, configuration.index).and_then(|()| files::save(dir, &record)))?;
-        let old = self.keep(&mut lock(&self.shelf), &dir, Arc::new(record))?;
-        self.remove_old(old);
-        // If this fails, the next replacement or start removes it.
-        let _ = self.remove_atomically(REPLACED);
-        self.remove_remnants(at);
-        Ok(())
-    }
-
-    /// Notes why a build has failed; `None`: it has succeeded.
-    pub(crate) fn note_failure(&self, error: Option<&Error>) {
-        let why = error.map(Error::to_string);
-        let mut shelf = lock(&self.shelf);
-        shelf.failure = why;
-        shelf.lacked_room_at = error.is_some_and(is_disk_full).then(Instant::now);
-    }
-
-    /// Why a build waits for room, if one does.
-    pub(crate) fn shortage(&self) -> Option<String> {
-        /// A build that is still wanted asks again well within this time.
-        const LIFETIME: Duration = Duration::from_secs(10);
-        let shelf = lock(&self.shelf);
-        shelf.lacked_room_at.filter(|at| at.elapsed() < LIFETIME).and_then(|_| shelf.failure.clone())
-    }
-
-    /// Why the last build has failed.
-    #[cfg(feature = "server")]
-    pub(crate) fn failure(&self) -> Option<String> {
-        lock(&self.shelf).failure.clone()
-    }
-
-    /// Gives up what was being built.
-    pub(crate) fn abandon_build(&self) {
-        if let Err(error) = self.place.remove(&self.dir.join(BUILDING)) {
-            tracing::warn!(%error, "failed to remove an incomplete snapshot; it will remain on disk until the next snapshot is taken");
-        }
     }
 
     /// Names a snapshot. Gives those that are not kept any more; they are removed without the lock, since that may take long.
@@ -340,16 +298,16 @@ impl SnapshotStore {
         shelf.kept.retain(|other| other.at() != record.at());
         shelf.kept.push(record);
         shelf.kept.sort_by_key(|record| record.at().index);
-        // An older checkpoint is no independent copy, and would keep the files alive that compactions have replaced.
-        let has_checkpoint = shelf.kept.iter().any(|record| checkpoint::is_in(&self.dir_of(record.at())));
-        let surplus = shelf.kept.len().saturating_sub(if has_checkpoint { 1 } else { self.kept_max.max(1) });
-        let mut old: Vec<_> = shelf.kept.drain(..surplus).collect();
+        // An older local snapshot is no independent copy, and would keep the files alive that compactions have replaced.
+        let has_local = shelf.kept.iter().any(|record| !record.is_portable());
+        let kept_max = if has_local || self.keeps_no_copy() { 1 } else { self.kept_max.max(1) };
+        let mut old = shelf.take_oldest(shelf.kept.len().saturating_sub(kept_max));
         // A single spare must not keep deleted data on an idle node's disk. An operator who keeps more snapshots wants the old ones.
         if let [spare, newest] = &shelf.kept[..]
             && self.kept_max == 2
             && spare.metadata.size >= newest.metadata.size + newest.metadata.size.max(SHRUNK_BYTES_MIN)
         {
-            old.push(shelf.kept.remove(0));
+            old.extend(shelf.take_oldest(1));
         }
         Ok(old)
     }
@@ -382,7 +340,7 @@ impl SnapshotStore {
     pub(crate) fn receive(&self, turn: u64, offset: u64, chunk: &[u8]) -> Result<()> {
         let mut inbound = lock(&self.receiving);
         let Some(current) = &mut inbound.current else { return Err(Error::invalid("no snapshot is being received")) };
-        let written = current.write(turn, offset, chunk);
+        let written = current.write(&self.place, turn, offset, chunk);
         if matches!(&written, Err(error) if !matches!(error, Error::Invalid { .. })) {
             // Part of the chunk may be in the file, and what a failed sync has lost no later one brings back: begin anew.
             inbound.current = None;
@@ -424,7 +382,8 @@ impl SnapshotStore {
     /// The snapshot that is marked as being installed, and its file.
     pub(crate) fn marked(&self) -> Option<(Arc<Record>, PathBuf)> {
         let record = Arc::clone(&lock(&self.shelf).marked.as_ref()?.record);
-        Some((record, self.dir.join(INSTALLING).join(DATA)))
+        let path = record.path_in(&self.dir.join(INSTALLING));
+        Some((record, path))
     }
 
     /// Removes a received snapshot. `has_state`: this node holds its state all the same.

@@ -2,10 +2,8 @@
 //!
 //! Only one chunk is in memory at a time, and it is read on tokio's blocking pool. Dropping the future cancels a
 //! transfer, and the next transfer of the same snapshot resumes from what has arrived. If the snapshot is damaged,
-//! missing or a checkpoint, the node takes a new one as soon as the replica responds and has room.
+//! missing or local, the node takes a new one as soon as the replica responds and has room.
 
-use std::fs::File;
-use std::io::{Read as _, Seek as _, SeekFrom};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -15,13 +13,13 @@ use d_engine_api::{
     PartNames, SNAPSHOT_CHUNK_LEN_MAX, SnapshotAnswer, SnapshotHead, SnapshotOffer, SnapshotSource, TransferProgress,
 };
 use d_engine_core::LogId;
-use d_engine_raft::NodeId;
+use d_engine_raft::{NodeId, Rejection};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-use crate::event_loop::{EventLoop, Freshness};
+use crate::event_loop::{EventLoop, Freshness, Refusal};
 use crate::metrics::Work;
-use crate::snapshots::store::{Record, SnapshotStore};
+use crate::snapshots::store::{Opened, Record, SnapshotStore};
 use crate::transport::Transport;
 use crate::transport::retries::Retries;
 use crate::util::sync::lock;
@@ -73,32 +71,44 @@ impl Sending {
         if let Some(time) = not_before {
             tokio::time::sleep_until(time).await;
         }
-        let mut result = self.send().await;
-        if matches!(&result, Err(NotSent { is_file_suspect: true, .. })) {
-            if timeout(RESPONSE_TIMEOUT, self.responded.notified()).await.is_err() {
-                result = Err(format!("node {to} does not respond").into());
-            } else if let Err(why) = self.repeat_refused_offer().await {
-                result = Err(why.into());
-            } else {
-                let _portable = self.store.demand_portable();
-                if self.has_repaired().await {
-                    result = self.send().await;
-                }
-            }
-        }
+        let result = self.attempt().await;
         self.view.note_transfer(to, None);
         match result {
             Ok(installed) => {
                 *lock(&self.retries) = Retries::default();
                 installed
             }
-            Err(NotSent { why, .. }) => {
+            Err(why) => {
                 self.work.snapshots_not_sent.add(1);
                 if lock(&self.retries).fail(Instant::now()) {
                     tracing::warn!(node = self.node, to, why, "the snapshot was not sent; will retry");
                 }
                 None
             }
+        }
+    }
+
+    /// Sends the newest snapshot without verifying it. If that fails because of the snapshot, sends one that has replaced it.
+    async fn attempt(&self) -> Result<Option<LogId>, String> {
+        let failed = match open_newest(&self.store).await {
+            Ok(opened) => {
+                let record = Arc::clone(&opened.record);
+                match self.send(opened).await {
+                    Err(NotSent { why, is_file_suspect: true }) => Some((record, why)),
+                    sent => return sent.map_err(|not_sent| not_sent.why),
+                }
+            }
+            Err(_) => None,
+        };
+        if timeout(RESPONSE_TIMEOUT, self.responded.notified()).await.is_err() {
+            return Err(format!("node {} does not respond", self.to));
+        }
+        self.repeat_refused_offer().await?;
+        let _portable = self.store.demand_portable();
+        let opened = open_portable(&self.store, || self.request_snapshot(), |why| why).await?;
+        match failed {
+            Some((record, why)) if Arc::ptr_eq(&record, &opened.record) => Err(why),
+            _ => self.send(opened).await.map_err(|not_sent| not_sent.why),
         }
     }
 
@@ -112,21 +122,17 @@ impl Sending {
         Ok(())
     }
 
-    /// Requests another snapshot if the newest one is damaged, missing or a checkpoint; true if that has helped.
-    async fn has_repaired(&self) -> bool {
-        // A snapshot that cannot be read during a shortage may be intact.
-        if on_store(&self.store, |store| Ok(!store.has_checkpoint() && store.check_newest()?)).await.unwrap_or(true) {
-            return false;
-        }
-        let Ok(made) = self.events.snapshot_with(Freshness::Any) else { return false };
-        made.await.is_ok()
+    async fn request_snapshot(&self) -> Result<LogId, String> {
+        const REFUSED: &str = "this node cannot take a snapshot, because it is overloaded or stopping";
+        self.events.snapshot_with(Freshness::Any).map_err(|_| REFUSED)?.await.map_err(|refusal| match refusal {
+            Refusal::Rejected(Rejection::Unavailable { why }) | Refusal::Unknown(why) => why,
+            _ => REFUSED.to_owned(),
+        })
     }
 
-    async fn send(&self) -> Result<Option<LogId>, NotSent> {
-        let Some((record, file)) = on_store(&self.store, SnapshotStore::open_newest).await.map_err(suspect)? else {
-            return Err(suspect("this node has no snapshot".into()));
-        };
-        let Record { metadata, digest } = Record::clone(&record);
+    async fn send(&self, opened: Opened) -> Result<Option<LogId>, NotSent> {
+        let record = Arc::clone(&opened.record);
+        let Record { metadata, digest, .. } = Record::clone(&record);
         let total = metadata.size;
         let offer = SnapshotOffer { from: self.node, term: self.term, metadata, digest };
         let answer = self.transport.offer_snapshot(self.to, offer.clone()).await;
@@ -135,9 +141,10 @@ impl Sending {
             SnapshotAnswer::Held(id) => return Ok(Some(id)),
             SnapshotAnswer::Accepted(sink) => sink,
         };
-        // If a checkpoint replaced the snapshot now, an interrupted transfer could not resume.
+        // If a local snapshot replaced this one now, an interrupted transfer could not resume.
         let _portable = self.store.demand_portable();
-        let mut chunks = Chunks::new(file, sink.offset().min(total), total, self.bytes_per_s);
+        self.store.note_unfinished_transfer(true);
+        let mut chunks = Chunks::new(opened, sink.offset().min(total), total, self.bytes_per_s);
         let first = chunks.offset;
         tracing::info!(node = self.node, to = self.to, index = record.at().index, total, first, "sending a snapshot");
         loop {
@@ -146,6 +153,7 @@ impl Sending {
             let Some(chunk) = chunks.next().await.map_err(suspect)? else { break };
             sink.write(done, chunk).await?;
         }
+        self.store.note_unfinished_transfer(false);
         // The receiver verifies what has arrived.
         let installed = sink.finish().await.map_err(suspect)?;
         self.work.snapshots_sent.add(1);
@@ -155,10 +163,33 @@ impl Sending {
     }
 }
 
-/// A snapshot's file, read chunk by chunk, no faster than `bytes_per_s`.
+/// Opens an intact portable snapshot, for a peer, an archive or a backup. `request` asks the apply thread for one that is recent enough.
+pub(crate) async fn open_portable<E, F: Future<Output = Result<LogId, E>>>(
+    store: &Arc<SnapshotStore>,
+    request: impl Fn() -> F,
+    failed: fn(String) -> E,
+) -> Result<Opened, E> {
+    let _portable = store.demand_portable();
+    let before = store.newest();
+    request().await?;
+    // One that existed already may have been damaged since.
+    let is_old = before.zip(store.newest()).is_some_and(|(before, now)| Arc::ptr_eq(&before, &now));
+    if is_old && !on_store(store, SnapshotStore::check_newest).await.map_err(failed)? {
+        request().await?;
+    }
+    open_newest(store).await.map_err(failed)
+}
+
+async fn open_newest(store: &Arc<SnapshotStore>) -> Result<Opened, String> {
+    let store = Arc::clone(store);
+    let opened = blocking(move || store.open_newest().map_err(|error| error.to_string())).await?;
+    opened.ok_or_else(|| "the snapshot was replaced before it could be opened".to_owned())
+}
+
+/// A snapshot, read chunk by chunk, no faster than `bytes_per_s`.
 struct Chunks {
     /// Away while it is read.
-    file: Option<File>,
+    opened: Option<Opened>,
     first: u64,
     offset: u64,
     size: u64,
@@ -167,8 +198,8 @@ struct Chunks {
 }
 
 impl Chunks {
-    fn new(file: File, first: u64, size: u64, bytes_per_s: u64) -> Self {
-        Self { file: Some(file), first, offset: first, size, bytes_per_s, since: Instant::now() }
+    fn new(opened: Opened, first: u64, size: u64, bytes_per_s: u64) -> Self {
+        Self { opened: Some(opened), first, offset: first, size, bytes_per_s, since: Instant::now() }
     }
 
     /// Waits for the time of the next chunk; `None` at the end. Not to be called again after an error, nor after its future was
@@ -179,15 +210,16 @@ impl Chunks {
         }
         let due = Duration::from_secs_f64((self.offset - self.first) as f64 / self.bytes_per_s.max(1) as f64);
         tokio::time::sleep_until(self.since + due).await;
-        let (mut file, offset) = (self.file.take().ok_or("the snapshot file is no longer open")?, self.offset);
+        let mut opened = self.opened.take().ok_or("the snapshot is no longer open")?;
+        let offset = self.offset;
         let len = (self.size - offset).min(SNAPSHOT_CHUNK_LEN_MAX as u64) as usize;
         let read = move || {
-            let mut chunk = vec![0; len];
-            let read = file.seek(SeekFrom::Start(offset)).and_then(|_| file.read_exact(&mut chunk));
-            read.map(|()| (chunk, file)).map_err(|error| format!("reading the snapshot at offset {offset}: {error}"))
+            let read = opened.sequence.read_at(offset, len);
+            read.map(|chunk| (chunk, opened))
+                .map_err(|error| format!("reading the snapshot at offset {offset}: {error}"))
         };
-        let (chunk, file) = blocking(read).await?;
-        self.file = Some(file);
+        let (chunk, opened) = blocking(read).await?;
+        self.opened = Some(opened);
         self.offset += chunk.len() as u64;
         Ok(Some(chunk.into()))
     }
@@ -195,7 +227,9 @@ impl Chunks {
 
 /// Runs `work` on tokio's threads for blocking work.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, String> + Send + 'static) -> Result<T, String> {
-    spawn_blocking(work).await.unwrap_or_else(|_| Err("the background task was interrupted".into()))
+    spawn_blocking(work)
+        .await
+        .unwrap_or_else(|_| Err("reading or writing the snapshot was interrupted by a shutdown or a panic".into()))
 }
 
 /// Like [`blocking`], for a call to the snapshot store.
@@ -230,14 +264,33 @@ impl SnapshotSource for Source {
 }
 
 /// A node's snapshot for a client that keeps it, no faster than `bytes_per_s`.
-pub(crate) fn source(
-    node: NodeId,
-    names: PartNames,
-    record: &Record,
-    file: File,
-    bytes_per_s: u64,
-) -> Box<dyn SnapshotSource> {
-    let Record { metadata, digest } = record.clone();
-    let chunks = Chunks::new(file, 0, metadata.size, bytes_per_s);
+pub(crate) fn source(node: NodeId, names: PartNames, opened: Opened, bytes_per_s: u64) -> Box<dyn SnapshotSource> {
+    let Record { metadata, digest, .. } = Record::clone(&opened.record);
+    let chunks = Chunks::new(opened, 0, metadata.size, bytes_per_s);
     Box::new(Source { head: SnapshotHead { node, metadata, digest }, names, chunks })
+}
+
+/// Keeps `owner` for as long as `source` needs the files that it owns. A single file stays readable after its removal.
+pub(crate) fn owned_by(source: Box<dyn SnapshotSource>, owner: impl Send + 'static) -> Box<dyn SnapshotSource> {
+    if source.head().metadata.is_directory { Box::new(Owned { source, _owner: Box::new(owner) }) } else { source }
+}
+
+struct Owned {
+    source: Box<dyn SnapshotSource>,
+    _owner: Box<dyn Send>,
+}
+
+#[async_trait]
+impl SnapshotSource for Owned {
+    fn head(&self) -> SnapshotHead {
+        self.source.head()
+    }
+
+    fn part_names(&self) -> PartNames {
+        self.source.part_names()
+    }
+
+    async fn next(&mut self) -> Result<Option<Bytes>, String> {
+        self.source.next().await
+    }
 }

@@ -16,12 +16,8 @@ use super::os;
 pub(crate) fn size_on_disk(dir: &Path) -> u64 {
     let size = |entry: DirEntry| match entry.metadata() {
         Ok(found) if found.is_dir() => size_on_disk(&entry.path()),
-        // A checkpoint and the store each count half of the files that they share.
-        #[cfg(unix)]
-        Ok(found) if entry.path().extension().is_some_and(|extension| extension == "sst") => {
-            platform::allocated_bytes(&found) / std::os::unix::fs::MetadataExt::nlink(&found).clamp(1, 2)
-        }
-        Ok(found) => platform::allocated_bytes(&found),
+        // A snapshot and the store each count half of the files that they share.
+        Ok(found) => platform::allocated_bytes(&found) / platform::links(&found).clamp(1, 2),
         Err(_) => 0,
     };
     fs::read_dir(dir).map_or(0, |entries| entries.flatten().map(size).sum())

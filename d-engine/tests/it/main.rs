@@ -42,6 +42,8 @@ mod membership_grpc;
 mod missing_parts;
 mod network;
 mod overload;
+#[cfg(unix)]
+mod own_state;
 mod passing_faults;
 mod power_cuts;
 mod quota;

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::NodeConfig;
 use crate::apply::ApplyJob;
-use crate::apply::snapshots::{Label, Progress, Snapshots};
+use crate::apply::snapshots::{Label, Parts, Snapshots};
 use crate::apply::ticks::Ticks;
 use crate::event_loop::{Applied, Bounds, Event, Refusal, ReplyReceiver};
 use crate::snapshots::store::SnapshotStore;
@@ -109,17 +109,16 @@ impl Stage {
             (Arc::new(ApplyQueue::new()), Arc::new(EventLoop::new(Bounds { calls: 100, bytes: 10_000, messages: 10 })));
         let dir = tempfile::tempdir().unwrap();
         let store = Arc::new(SnapshotStore::temporary(dir.path().join("snapshots"), 1));
-        let snapshots = Snapshots {
+        let parts = Parts {
             work: Arc::default(),
             node: 1,
             machine: machine.clone(),
-            policy: NodeConfig::for_dir(dir.path()).snapshot,
             runtime: tokio.handle().clone(),
             queue: Arc::clone(&queue),
             events: std::sync::Weak::new(),
-            progress: Progress::new(Label::default(), &store, false),
-            store,
+            files: Arc::new(crate::apply::state_files::StateFiles::new(None, store)),
         };
+        let snapshots = Snapshots::new(parts, &NodeConfig::for_dir(dir.path()), Label::default());
         let (leader, leadership) = watch::channel(Leadership { term: 1, leader: Some(if leads { 1 } else { 2 }) });
         let mut handler = Applier::new(
             MemStorageEngine::new().log_store(),

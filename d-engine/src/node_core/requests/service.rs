@@ -196,7 +196,7 @@ impl NodeService for Service {
     }
 
     async fn take_snapshot(&self, offer: SnapshotOffer) -> Result<SnapshotAnswer, String> {
-        self.node().map_err(|error| error.to_string())?.take_snapshot(offer).await
+        self.node().map_err(|error| error.to_string())?.receive_snapshot(offer).await
     }
 
     async fn fetch_snapshot(&self, local: bool) -> Result<Box<dyn SnapshotSource>> {

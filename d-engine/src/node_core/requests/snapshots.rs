@@ -17,7 +17,7 @@ use crate::node_core::NodeCore;
 use crate::snapshots::store::room::Job;
 use crate::snapshots::store::{Record, SnapshotStore};
 use crate::transport::Attempt;
-use crate::transport::snapshots::{on_store, source};
+use crate::transport::snapshots::{on_store, open_portable, source};
 use crate::util::clock::milliseconds;
 
 /// How long a node waits before it refuses a snapshot that does not fit. An older leader offers it again at its next heartbeat.
@@ -50,21 +50,12 @@ impl NodeCore {
             self.propose_until(nothing, Forward::ToLeader, self.deadline()).await?;
             self.confirm_read(false).await?;
         }
-        let _portable = self.snapshots.demand_portable();
-        let before = self.snapshots.newest().map(|record| record.at());
-        // One that was there already may have been damaged since.
-        let check = || on_store(&self.snapshots, SnapshotStore::check_newest);
-        if before == Some(self.snapshot().await?) && !check().await.map_err(ClientError::unavailable)? {
-            self.snapshot().await?;
-        }
-        let newest = on_store(&self.snapshots, SnapshotStore::open_newest).await.map_err(ClientError::unavailable)?;
-        let (record, file) =
-            newest.ok_or_else(|| ClientError::unavailable("the snapshot was deleted before it could be opened"))?;
-        Ok(source(self.id(), self.names.clone(), &record, file, self.config.snapshot.transfer_bytes_per_s))
+        let opened = open_portable(&self.snapshots, || self.snapshot(), ClientError::unavailable).await?;
+        Ok(source(self.id(), self.names.clone(), opened, self.config.snapshot.transfer_bytes_per_s))
     }
 
     /// A leader offers a snapshot.
-    pub(crate) async fn take_snapshot(self: &Arc<Self>, offer: SnapshotOffer) -> Result<SnapshotAnswer, String> {
+    pub(crate) async fn receive_snapshot(self: &Arc<Self>, offer: SnapshotOffer) -> Result<SnapshotAnswer, String> {
         if !self.events.takes_calls() || self.view.failure().is_some() {
             return Err(format!("node {} has stopped", self.id()));
         }
@@ -74,7 +65,7 @@ impl NodeCore {
             return Ok(SnapshotAnswer::Held(at));
         }
         self.view.note_incoming_snapshot(at.index);
-        let (offered, record) = (metadata.clone(), Record { metadata, digest });
+        let (offered, record) = (metadata.clone(), Record::portable(metadata, digest));
         let job = self.make_room_for(&offered).await?;
         let (turn, offset) = on_store(&self.snapshots, |store| store.begin_receiving(record)).await?;
         let (node, since) = (Arc::clone(self), Instant::now());
@@ -85,10 +76,11 @@ impl NodeCore {
     async fn make_room_for(&self, offered: &SnapshotMetadata) -> Result<Job, String> {
         let file_bytes = offered.size;
         let counts = self.call_machine(|machine| machine.key_value_counts()).ok().flatten();
+        let files = Arc::clone(&self.state_files);
         let admit = move |store: &SnapshotStore| {
-            let job = store.installation(file_bytes, counts);
+            let job = files.installation(file_bytes, counts);
             // The files of an installation in progress are no shortage, and the store refuses a second one.
-            if store.marked().is_some() { Ok(job) } else { store.make_room(job).map(|()| job) }
+            if store.marked().is_some() { Ok(job) } else { store.make_room(&job).map(|()| job) }
         };
         let admitted = on_store(&self.snapshots, admit).await;
         let was_waiting = self.refused_snapshot().is_some();
@@ -128,11 +120,12 @@ impl SnapshotSink for Receiver {
     }
 
     async fn write(&mut self, offset: u64, chunk: Bytes) -> Result<(), String> {
-        let Self { turn, job, since, .. } = *self;
+        let Self { turn, since, .. } = *self;
+        let job = self.job.clone();
         let receive = move |store: &SnapshotStore| {
             let received = store.receive(turn, offset, &chunk);
             if received.as_ref().is_err_and(is_disk_full) {
-                store.note_full_transfer(job, since.into_std());
+                store.note_full_transfer(&job, since.into_std());
             }
             received
         };

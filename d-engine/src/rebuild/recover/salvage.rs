@@ -262,7 +262,7 @@ impl Salvage {
         let stores = NodeStores::open_new(&dir, &*self.open)?;
         if let Some((metadata, path)) = exported {
             self.runtime.block_on(install_snapshot(&*stores.machine, &metadata, path.clone()))?;
-            let _ = fs::remove_file(path);
+            let _ = fs::remove_dir_all(parent(&path));
         }
         Ok((stores, dir))
     }
@@ -336,12 +336,13 @@ impl Salvage {
         let mut found: Vec<_> = found.filter(|(record, _)| is_ours(record)).collect();
         found.sort_by_key(|(record, _)| record.at().index);
         memberships.extend(found.iter().map(|(record, _)| (record.at().index, record.metadata.membership.clone())));
+        found.retain(|(record, _)| record.holds_state());
         let applied = stores.machine.last_applied().index;
         for (_, dir) in found.iter().rev().take_while(|(record, _)| record.at().index > applied) {
             if let Some((record, path)) = unless_damaged(dir, || verify(dir, &mut ()))? {
-                if d_engine_kv::checkpoint::is_in(dir) {
-                    // Only installing it reads all of its files.
-                    let installing = stores.machine.apply_snapshot_from_file(&record.metadata, path.clone());
+                if !record.is_portable() || record.metadata.is_directory {
+                    // It may share damage with the state, which only the state machine can find.
+                    let installing = install_snapshot(&*stores.machine, &record.metadata, path.clone());
                     match unless_damaged(dir, || self.runtime.block_on(installing))? {
                         Some(()) => return Ok(Some(path)),
                         None => continue,

@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use d_engine_core::command::unix_time_ms;
+use d_engine_core::snapshot::local;
 use d_engine_core::{Error, LogId, Result, Scrubber};
-use d_engine_kv::checkpoint;
 
-use super::files::{self, DATA};
+use super::files::{DATA, Kind};
 use super::{INSTALLING, Record, SnapshotStore};
+use crate::file_names::SNAPSHOTS;
 use crate::util::sync::lock;
 
 impl SnapshotStore {
@@ -94,25 +95,43 @@ pub(crate) fn is_installing(snapshot: &Path) -> bool {
     snapshot.ends_with(INSTALLING)
 }
 
-/// Returns the size of the newest snapshot in `dir` without opening the store, or 0 if there is none.
-pub(crate) fn newest_bytes(dir: &Path) -> u64 {
-    match stored(dir).pop() {
-        Some(newest) if checkpoint::is_in(&newest) => checkpoint::verify(&newest).map_or(0, |sizes| sizes.total),
-        newest => newest.and_then(|newest| fs::metadata(newest.join(DATA)).ok()).map_or(0, |file| file.len()),
+/// Returns the size of the state in the newest snapshot of a data directory, or 0 without one. `None` if it is only a position.
+pub(crate) fn newest_bytes(data_dir: &Path) -> Option<u64> {
+    let Some(dir) = stored(&data_dir.join(SNAPSHOTS)).pop() else { return Some(0) };
+    match Record::load(&dir).map(|record| (record.kind, record.metadata.size)) {
+        Ok((Kind::Portable, size)) => Some(size),
+        Ok((Kind::Local { has_links }, _)) => has_links.then(|| local::measure(&dir).map_or(0, |sizes| sizes.total)),
+        Err(_) => Some(fs::metadata(dir.join(DATA)).map_or(0, |file| file.len())),
     }
 }
 
-/// Reads the snapshot in `dir` from the disk, and returns its record and its file. A missing or unreadable file is `Corrupt`.
+/// Like [`SnapshotStore::can_rebuild_state`], without opening the store.
+pub(crate) fn can_rebuild_state(data_dir: &Path) -> bool {
+    stored(&data_dir.join(SNAPSHOTS)).pop().is_none_or(|dir| !local::is_in(&dir))
+}
+
+/// Whether the state is the only copy of the data in a directory, so that it must not be set aside without a peer's snapshot.
+pub(crate) fn is_state_the_only_copy(data_dir: &Path) -> bool {
+    newest_bytes(data_dir).is_none()
+}
+
+/// Reads the snapshot in `dir` from the disk, and returns its record and its path. A missing or unreadable file is `Corrupt`.
 pub(crate) fn verify(dir: &Path, scrubber: &mut dyn Scrubber) -> Result<(Record, PathBuf)> {
-    let path = dir.join(DATA);
-    let read = Record::load(dir).and_then(|record| Ok((files::digest_from_disk(&path, scrubber)?, record)));
+    let read = Record::load(dir).and_then(|record| {
+        let mut sequence = record.sequence(dir)?.bypassing_cache();
+        Ok(((sequence.digest(scrubber)?, sequence.len()), record))
+    });
     match read {
         Ok(((digest, size), record)) if (digest, size) == (record.digest, record.metadata.size) => {
-            checkpoint::is_in(dir).then(|| checkpoint::verify(dir)).transpose().map(|_| (record, path))
+            if !record.is_portable() {
+                local::verify(dir)?;
+            }
+            let path = record.path_in(dir);
+            Ok((record, path))
         }
         Ok(((digest, size), record)) => Err(Error::corrupt(format!(
-            "{}: checksum mismatch: the file ({size} bytes) has SHA-256 {digest}, expected {}",
-            path.display(),
+            "{}: checksum mismatch: the snapshot ({size} bytes) has SHA-256 {digest}, expected {}",
+            record.path_in(dir).display(),
             record.digest
         ))),
         Err(error @ Error::Io { .. }) => Err(Error::corrupt(error.to_string())),

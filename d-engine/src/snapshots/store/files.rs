@@ -1,32 +1,58 @@
-//! One snapshot on disk: a directory with the snapshot file, and a slot file with its metadata.
+//! One snapshot on disk: a directory with the snapshot's contents, and a slot file with its metadata.
+//!
+//! | Snapshot | `snapshot.bin` | Subdirectory |
+//! |---|---|---|
+//! | Portable, one file | That file | |
+//! | Portable, a directory | Its manifest | `files` |
+//! | Local | The list of its links, which may be empty | `local-checkpoint` |
 
-use std::fs::{self, File};
-use std::io::{self, Read as _};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
-use d_engine_core::snapshot::ChecksumWriter;
-use d_engine_core::{Error, LogId, Result, Scrubber, SnapshotChecksum, SnapshotMetadata, slot};
+use d_engine_core::snapshot::local;
+use d_engine_core::snapshot::manifest::Manifest;
+use d_engine_core::{Error, LogId, Result, SnapshotChecksum, SnapshotMetadata, slot};
 
-use crate::util::fs::{create, entries, io_error, sync_dir, sync_file, write_synced};
+use crate::snapshots::sequence::Sequence;
+use crate::util::fs::{create, io_error, sync_dir, write_synced};
 
-/// The snapshot itself, whatever the state machine called it.
+pub(super) const FILES: &str = "files";
 pub(super) const DATA: &str = "snapshot.bin";
 pub(super) const METADATA: &str = "metadata.slots";
 /// Holds the index of the configuration's entry, in decimal.
 const INDEX: &str = "configuration-index";
-/// How the names of files begin that are no part of a snapshot: see `StateMachine::generate_snapshot_data`.
-const LOCAL: &[u8] = b"local-";
 const TAG: [u8; 4] = *b"snap";
 
 /// What is kept about a snapshot, here and on the wire.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) metadata: SnapshotMetadata,
-    /// SHA-256 of the file by the engine's own count; the metadata has the state machine's checksum.
+    /// The node's own SHA-256 of the [sequence](Self::sequence). The metadata has the state machine's checksum.
     pub(crate) digest: SnapshotChecksum,
+    pub(crate) kind: Kind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// Holds the state, and can be sent.
+    Portable,
+    /// Records a position up to which the log may be purged. Its hard links, if any, can rebuild a lost state.
+    Local { has_links: bool },
+}
+
+impl Kind {
+    /// Inspects the snapshot in `dir`, whose metadata specifies `size`.
+    pub(super) fn of(dir: &Path, size: u64) -> Self {
+        if local::is_in(dir) { Self::Local { has_links: size > local::HEADER.len() as u64 } } else { Self::Portable }
+    }
 }
 
 impl Record {
+    pub(crate) fn portable(metadata: SnapshotMetadata, digest: SnapshotChecksum) -> Self {
+        Self { metadata, digest, kind: Kind::Portable }
+    }
+
     /// Reads the record of the snapshot in `dir`.
     pub(crate) fn load(dir: &Path) -> Result<Self> {
         let path = dir.join(METADATA);
@@ -34,6 +60,7 @@ impl Record {
         slot::check_len(TAG, bytes.len() as u64)
             .and_then(|()| slot::load(TAG, &bytes))
             .and_then(|slot| Self::decode(&slot.payload))
+            .map(|record| Self { kind: Kind::of(dir, record.metadata.size), ..record })
             .map_err(|error| match error {
                 Error::Corrupt { place, .. } => Error::corrupt(format!("{}: {place}", path.display())),
                 other => other,
@@ -42,6 +69,32 @@ impl Record {
 
     pub(crate) fn at(&self) -> LogId {
         self.metadata.last_included
+    }
+
+    pub(crate) fn is_portable(&self) -> bool {
+        self.kind == Kind::Portable
+    }
+
+    /// Whether a state machine can install this snapshot.
+    pub(crate) fn holds_state(&self) -> bool {
+        self.kind != Kind::Local { has_links: false }
+    }
+
+    /// The path that a state machine gets to install the snapshot in `dir`.
+    pub(super) fn path_in(&self, dir: &Path) -> PathBuf {
+        dir.join(match self.kind {
+            _ if !self.metadata.is_directory => DATA,
+            Kind::Portable => FILES,
+            Kind::Local { .. } => local::DIRECTORY,
+        })
+    }
+
+    /// Opens the bytes that the digest and the size describe. For a local snapshot, that is only its list.
+    pub(super) fn sequence(&self, dir: &Path) -> Result<Sequence> {
+        match self.is_portable() && self.metadata.is_directory {
+            true => Sequence::of_directory(&dir.join(DATA), &dir.join(FILES)),
+            false => Sequence::of_file(&dir.join(DATA)),
+        }
     }
 
     /// Whether both are about the same bytes, so that a broken transfer of one may go on with the other.
@@ -56,7 +109,7 @@ impl Record {
     fn decode(bytes: &[u8]) -> Result<Self> {
         let (digest, metadata) =
             bytes.split_first_chunk::<32>().ok_or_else(|| Error::corrupt("snapshot metadata: too short"))?;
-        Ok(Self { metadata: SnapshotMetadata::decode(metadata)?, digest: SnapshotChecksum::new(*digest) })
+        Ok(Self::portable(SnapshotMetadata::decode(metadata)?, SnapshotChecksum::new(*digest)))
     }
 }
 
@@ -80,47 +133,10 @@ pub(super) fn load_index(dir: &Path) -> u64 {
     fs::read_to_string(dir.join(INDEX)).ok().and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-/// SHA-256 of a file and its length, by reading it.
-pub(super) fn digest(path: &Path) -> Result<(SnapshotChecksum, u64)> {
-    digest_of(&File::open(path).map_err(io_error("opening", path))?, path, &mut ())
-}
-
-/// Like [`digest`], but paced, and bypassing the page cache where that is possible.
-pub(super) fn digest_from_disk(path: &Path, scrubber: &mut dyn Scrubber) -> Result<(SnapshotChecksum, u64)> {
-    let file = File::open(path).map_err(io_error("opening", path))?;
-    #[cfg(target_os = "linux")]
-    let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
-    digest_of(&file, path, scrubber)
-}
-
-fn digest_of(file: &File, path: &Path, scrubber: &mut dyn Scrubber) -> Result<(SnapshotChecksum, u64)> {
-    const STEP_BYTES: u64 = 1 << 20;
-    let (mut sum, mut len) = (ChecksumWriter::new(io::sink()), 0);
-    loop {
-        let read = io::copy(&mut file.take(STEP_BYTES), &mut sum).map_err(io_error("reading", path))?;
-        if read == 0 {
-            return Ok((sum.finish().1, len));
-        }
-        len += read;
-        scrubber.pace(read as usize)?;
-    }
-}
-
-/// Gives the one file that a state machine has written its name. Files next to it for this node alone stay.
-pub(crate) fn settle_data(dir: &Path) -> Result<PathBuf> {
-    let mut files = entries(dir).map_err(io_error("listing", dir))?;
-    files.retain(|path| !path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(LOCAL)));
-    let [file] = &files[..] else {
-        return Err(Error::invalid(format!(
-            "the state machine must write a snapshot as exactly one file, but it wrote {} files to {}",
-            files.len(),
-            dir.display()
-        )));
-    };
-    let data = dir.join(DATA);
-    fs::rename(file, &data).map_err(io_error("renaming", file))?;
-    sync_file(&data)?;
-    Ok(data)
+/// Writes the manifest of a portable directory. Durable with the record.
+pub(super) fn save_manifest(dir: &Path, manifest: &Manifest) -> Result<()> {
+    let path = dir.join(DATA);
+    write_synced(create(&path), &path, manifest.encode())
 }
 
 /// Removes a directory with everything in it, if it is there.

@@ -1,4 +1,4 @@
-//! Receives a snapshot: writes it chunk by chunk, verifies the whole file, and only then marks it for installation.
+//! Receives a snapshot: writes it chunk by chunk, verifies all of it, and only then marks it for installation.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -7,14 +7,15 @@ use std::path::PathBuf;
 use d_engine_core::snapshot::{ChecksumWriter, Steady};
 use d_engine_core::{Error, Result};
 
-use super::files::{self, DATA, Record};
+use super::files::{self, FILES, Record};
 use super::place::Place;
+use crate::snapshots::sequence::Unpacker;
 use crate::util::fs::{create, create_dir, io_error};
 
 /// What has arrived of one snapshot. It stays when its sender goes, so that the next one may go on; a restart forgets it.
 pub(super) struct Receiving {
     dir: PathBuf,
-    pub(super) file: Steady<File>,
+    pub(super) output: Output,
     pub(super) record: Record,
     pub(super) written: u64,
     /// Of everything that is written.
@@ -23,20 +24,29 @@ pub(super) struct Receiving {
     pub(super) turn: u64,
 }
 
+pub(super) enum Output {
+    File(Steady<File>),
+    Directory(Unpacker),
+}
+
 impl Receiving {
     pub(super) fn begin(place: &Place, dir: PathBuf, record: Record, turn: u64) -> Result<Self> {
-        let file = place.with(&dir, |dir| {
+        let output = place.with(&dir, |dir| {
             files::remove(dir)?;
             create_dir(dir).map_err(io_error("making", dir))?;
-            let path = dir.join(DATA);
-            create(&path).map(Steady::new).map_err(io_error("creating", &path))
+            let path = record.path_in(dir);
+            if record.metadata.is_directory {
+                create_dir(&path).map_err(io_error("creating", &path))?;
+                return Ok(Output::Directory(Unpacker::new(record.metadata.size)));
+            }
+            create(&path).map(Steady::new).map(Output::File).map_err(io_error("creating", &path))
         })?;
         let sum = ChecksumWriter::new(io::sink());
-        Ok(Self { dir, file, record, written: 0, sum, turn })
+        Ok(Self { dir, output, record, written: 0, sum, turn })
     }
 
     /// Appends a chunk, which must begin where the last one ended.
-    pub(super) fn write(&mut self, turn: u64, offset: u64, chunk: &[u8]) -> Result<()> {
+    pub(super) fn write(&mut self, place: &Place, turn: u64, offset: u64, chunk: &[u8]) -> Result<()> {
         if turn != self.turn {
             return Err(Error::invalid("another sender has taken over the transfer of this snapshot"));
         }
@@ -48,18 +58,31 @@ impl Receiving {
                 self.record.metadata.size, self.written
             )));
         }
-        self.file.write_all(chunk).and_then(|()| self.sum.write_all(chunk)).map_err(io_error("writing", &self.dir))?;
+        match &mut self.output {
+            Output::File(file) => file.write_all(chunk).map_err(io_error("writing", &self.dir))?,
+            Output::Directory(unpacker) => place.with(&self.dir.join(FILES), |root| unpacker.write(root, chunk))?,
+        }
+        self.sum.write_all(chunk)?;
         self.written = end;
         Ok(())
     }
 
     /// Verifies that every byte has arrived as announced, and makes file and metadata durable. Another file is removed.
     pub(super) fn verify(self, place: &Place) -> Result<Record> {
-        let Self { dir, file, record, written, sum, .. } = self;
-        let file = file.into_inner();
-        file.sync_all().map_err(io_error("syncing", &dir))?;
-        let size = file.metadata().map_err(io_error("reading the metadata of", &dir))?.len();
+        let Self { dir, output, record, written, sum, .. } = self;
         let (_, digest) = sum.finish();
+        let size = match output {
+            Output::File(file) => {
+                let file = file.into_inner();
+                file.sync_all().map_err(io_error("syncing", &dir))?;
+                file.metadata().map_err(io_error("reading the metadata of", &dir))?.len()
+            }
+            Output::Directory(unpacker) if digest == record.digest => place.with(&dir, |dir| {
+                files::save_manifest(dir, &unpacker.finish(&dir.join(FILES))?)?;
+                Ok(record.sequence(dir)?.len())
+            })?,
+            Output::Directory(_) => written,
+        };
         if (digest, size) != (record.digest, record.metadata.size) {
             place.remove(&dir)?;
             return Err(Error::corrupt(format!(

@@ -3,7 +3,7 @@
 use super::*;
 #[cfg(target_os = "linux")]
 use d_engine_core::snapshot::Steady;
-use d_engine_core::{ClusterSettings, Member, MemberKind, Membership};
+use d_engine_core::{ClusterSettings, Member, MemberKind, Membership, SnapshotChecksum};
 
 const CLUSTER: u128 = 7;
 
@@ -16,7 +16,7 @@ fn build(store: &SnapshotStore, at: LogId, bytes: &[u8]) -> Arc<Record> {
     let dir = store.begin_build().unwrap();
     fs::write(dir.join("whatever"), bytes).unwrap();
     let configuration = Configuration { index: at.index - 1, membership: membership() };
-    store.keep_built(at, &configuration, SnapshotChecksum::new([1; 32]), None).unwrap();
+    store.keep_portable(at, &configuration, SnapshotChecksum::new([1; 32])).unwrap();
     store.newest().unwrap()
 }
 
@@ -53,7 +53,8 @@ fn the_newest_snapshots_are_kept_and_found_again() {
     let indexes: Vec<_> = lock(&store.shelf).kept.iter().map(|record| record.at().index).collect();
     assert_eq!(indexes, [2, 3]);
     assert_eq!(store.configured_at(LogId::new(1, 3)), 2, "the entry that is its configuration");
-    let (record, _) = store.open_newest().unwrap().unwrap();
+    let store = Arc::new(store);
+    let record = store.open_newest().unwrap().unwrap().record;
     assert_eq!((record.metadata.size, &record.metadata.membership), (3, &membership()));
     assert!(SnapshotStore::open(&store.dir, 2, 8).unwrap().newest().is_none(), "another cluster's");
 }
@@ -93,8 +94,8 @@ fn a_transfer_begins_anew_after_the_disk_has_failed() {
     let at = LogId::new(1, 9);
     let (turn, _) = store.begin_receiving(offer(b"abcdef", at)).unwrap();
     store.receive(turn, 0, b"abc").unwrap();
-    lock(&store.receiving).current.as_mut().unwrap().file =
-        Steady::new(File::options().write(true).open("/dev/full").unwrap());
+    lock(&store.receiving).current.as_mut().unwrap().output =
+        receiving::Output::File(Steady::new(fs::File::options().write(true).open("/dev/full").unwrap()));
     assert!(store.receive(turn, 3, b"def").is_err());
     assert!(store.mark_received(turn).is_err());
     let (turn, offset) = store.begin_receiving(offer(b"abcdef", at)).unwrap();
@@ -215,4 +216,74 @@ fn a_new_snapshot_removes_only_older_directories_without_metadata() {
     fs::write(garbled.join(files::METADATA), b"?").unwrap();
     build(&reopen(store), LogId::new(1, 5), b"abc");
     assert_eq!(paths.map(|path| path.exists()), [false, true, true, true]);
+}
+
+const TREE: [(&str, &str); 4] = [("db/empty", ""), ("db/table", "abc"), ("files", "de"), ("snapshot.bin", "")];
+
+fn with_directory(dir: &Path) -> (Arc<SnapshotStore>, Opened) {
+    let store = Arc::new(SnapshotStore::open(&dir.join("sender"), 1, CLUSTER).unwrap());
+    let built = store.begin_build().unwrap();
+    fs::create_dir_all(built.join("db/nothing")).unwrap();
+    TREE.iter().chain(&[("local-hint", "x")]).for_each(|(name, text)| fs::write(built.join(name), text).unwrap());
+    let configuration = Configuration { index: 1, membership: membership() };
+    store.keep_portable(LogId::new(1, 9), &configuration, SnapshotChecksum::new([1; 32])).unwrap();
+    let opened = store.open_newest().unwrap().unwrap();
+    (store, opened)
+}
+
+#[test]
+fn the_transfer_of_a_directory_resumes_at_any_byte_and_outlasts_newer_snapshots() {
+    let dir = tempfile::tempdir().unwrap();
+    let (sender, mut opened) = with_directory(dir.path());
+    build(&sender, LogId::new(1, 9), b"same entry");
+    build(&sender, LogId::new(1, 10), b"newer");
+    sender.give_up_spare();
+    let store = SnapshotStore::open(&dir.path().join("receiver"), 1, CLUSTER).unwrap();
+    let turn = loop {
+        let (turn, offset) = store.begin_receiving(Record::clone(&opened.record)).unwrap();
+        if offset == opened.record.metadata.size {
+            break turn;
+        }
+        store.receive(turn, offset, &opened.sequence.read_at(offset, 1).unwrap()).unwrap();
+    };
+    store.mark_received(turn).unwrap();
+    let (record, path) = reopen(store).marked().unwrap();
+    assert_eq!(check::verify(path.parent().unwrap(), &mut ()).unwrap().0, *record);
+    assert_eq!(TREE.map(|(name, _)| fs::read_to_string(path.join(name)).unwrap()), TREE.map(|(_, text)| text));
+    assert!(path.join("db/nothing").is_dir() && !path.join("local-hint").exists());
+    drop(opened);
+    build(&sender, LogId::new(1, 11), b"newest");
+    assert_eq!(entries(&sender.dir).unwrap().len(), 1);
+}
+
+#[test]
+fn a_directory_with_any_damaged_byte_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_, mut opened) = with_directory(dir.path());
+    let intact = opened.sequence.read_at(0, opened.record.metadata.size as usize).unwrap();
+    let store = SnapshotStore::open(&dir.path().join("receiver"), 1, CLUSTER).unwrap();
+    for position in 0..intact.len() {
+        let mut bytes = intact.clone();
+        bytes[position] ^= 1;
+        let (turn, _) = store.begin_receiving(Record::clone(&opened.record)).unwrap();
+        let received = store.receive(turn, 0, &bytes).and_then(|()| store.mark_received(turn));
+        assert!(matches!(received, Err(Error::Corrupt { .. })), "byte {position}");
+        assert!(entries(&store.dir).unwrap().is_empty(), "byte {position}");
+    }
+}
+
+#[test]
+fn a_copy_is_replaced_once_no_transfer_needs_it_and_a_position_once_copies_are_wanted() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, opened) = with_directory(dir.path());
+    let due = |takes_local| [1, 60, 600].map(|idle| store.is_replacement_due(takes_local, Duration::from_secs(idle)));
+    assert_eq!(due(true), [false; 3]);
+    drop(opened);
+    assert_eq!([due(true), due(false)], [[false, true, true], [false; 3]]);
+    store.note_unfinished_transfer(true);
+    assert_eq!(due(true), [false, false, true]);
+    let configuration = Configuration { index: 1, membership: membership() };
+    store.keep_built(LogId::new(1, 9), &configuration, store.build_position().unwrap(), &mut ()).unwrap();
+    assert_eq!([due(true), due(false)], [[false; 3], [true; 3]]);
+    assert!(store.check_newest().unwrap() && store.open_newest().unwrap().is_none() && store.newest_path().is_none());
 }

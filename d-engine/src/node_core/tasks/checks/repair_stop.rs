@@ -41,10 +41,8 @@ enum Obstacle {
 impl NodeCore {
     /// Stops the node for the repair of `damage`, unless that would do harm. Returns what happens next, for the operator.
     pub(crate) async fn stop_for_repair(self: &Arc<Self>, damage: Damage, why: String, rebuild: Rebuild) -> String {
-        let (node, snapshots) = (Arc::clone(self), Arc::clone(&self.snapshots));
-        // A checkpoint shares the damaged files.
-        let has_checkpoint = spawn_blocking(move || snapshots.has_checkpoint()).await.unwrap_or(false);
-        let rebuild = if has_checkpoint { Rebuild::Impossible } else { rebuild };
+        let node = Arc::clone(self);
+        let rebuild = if self.snapshots.can_rebuild_state() { rebuild } else { Rebuild::Impossible };
         let Some(obstacle) = self.obstacle_to_repair(damage, &why, rebuild).await else {
             if let Some(to) = self.successor() {
                 // If this fails, the others elect a leader.

@@ -120,7 +120,7 @@ impl Scrub {
             tracing::warn!(node = node.id(), %error, "cannot remove the marker of damage that has passed");
         }
         let mut report = ScrubReport::default();
-        let has_material = snapshots.is_none() && !is_machine_given;
+        let has_material = snapshots.is_none() && !is_machine_given && node.snapshots.can_rebuild_state();
         report.damage = match hard_state.or(entries).or(state) {
             Some((damage, error)) => Some(format!("{error}. {}", self.repair(damage, &error, has_material)?)),
             // A store that refuses all calls after finding damage is not repaired by that.
@@ -157,6 +157,10 @@ impl Scrub {
             }
             (_, true) => {
                 Ok("Set repair.automatic = true and restart the node, or replace it with `d-engine member replace`"
+                    .into())
+            }
+            (_, false) if damage == Damage::State && !node.snapshots.can_rebuild_state() => {
+                Ok("The node keeps running, but has neither a second copy of its state nor a peer. Restore a backup"
                     .into())
             }
             (_, false) => {

@@ -69,9 +69,12 @@ impl Retention {
         if covered <= purged || covered <= self.inherited && room.level == Level::Ample {
             return self.followers.clear();
         }
-        // The size of a checkpoint's own file says nothing about the cost of a transfer.
+        // The size of a local snapshot says nothing about the cost of a transfer.
         let data_bytes = || node.machine.ask(|machine| machine.key_value_counts()?.data_bytes)?;
-        let data_bytes = node.config.snapshot.checkpoints.then(data_bytes).flatten().unwrap_or(0);
+        let data_bytes = match node.config.snapshot.checkpoints || !snapshot.is_portable() {
+            true => data_bytes().unwrap_or_else(|| node.state_files.estimated_bytes()),
+            false => 0,
+        };
         let threshold = node.config.snapshot.bytes.max(snapshot.metadata.size).max(data_bytes);
         let limit = threshold.saturating_mul(THRESHOLDS).max(LIMIT_BYTES_MIN).min(spared);
         let needs = self.needs(node, purged);

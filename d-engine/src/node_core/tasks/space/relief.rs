@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::apply::machine::is_data_on_disk;
 use crate::apply::read_pool::job;
+use crate::apply::state_files::flush_store;
 use crate::file_names::LOG;
 use crate::node_core::NodeCore;
 use crate::node_core::tasks::Rounds;
@@ -86,11 +87,11 @@ impl NodeCore {
         let events = Arc::clone(&self.events);
         let (check, checked) = job(move |machine| {
             if is_data_on_disk(machine)
-                && let Err(error) = machine.release_space()
+                && let Err(error) = flush_store(machine)
             {
                 tracing::warn!(%error, "failed to flush the store after a shortage of disk space");
                 // A store returns the failure itself once, and `Poisoned` from then on.
-                if let Err(error) = machine.release_space() {
+                if let Err(error) = flush_store(machine) {
                     events.report_if_poisoned(&error);
                 }
             }
@@ -103,8 +104,8 @@ impl NodeCore {
 
     /// Lets the state machine rewrite its own files without the deleted data.
     async fn release_deleted_data(&self) {
-        let snapshots = Arc::clone(&self.snapshots);
-        let (release, released) = job(move |machine| snapshots.release_space_of(machine));
+        let files = Arc::clone(&self.state_files);
+        let (release, released) = job(move |machine| files.release_space_of(machine));
         if self.reads.submit([release]).is_ok()
             && let Ok(Ok(Err(error))) = released.await
         {

@@ -1,0 +1,327 @@
+//! Builds a snapshot. Applying pauses only to capture the state; flushing, writing a view and hashing happen on another thread.
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use d_engine_core::{Error, LogId, Result, Scrubber, SnapshotView, StateMachine};
+use d_engine_raft::Input;
+
+use super::schedule::Reason;
+use super::{Label, Snapshots};
+use crate::apply::last_applied::{generate_snapshot, lags, stands_for};
+use crate::apply::machine::built_in;
+use crate::apply::state_files::StateFiles;
+use crate::apply::{ApplyJob, ApplyQueue};
+use crate::damage::is_disk_full;
+use crate::event_loop::EventLoop;
+use crate::host::memory;
+use crate::snapshots::store::building::{Wanted, Written};
+use crate::snapshots::store::room::Job;
+use crate::space::budget::Size;
+use crate::util::threads::{catch, spawn};
+use crate::{Compression, SnapshotSection};
+
+/// How long a build continues during a shutdown. Without this, a program that runs only briefly might never purge its log.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
+
+/// How a snapshot is taken.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Method {
+    /// The state machine writes its state.
+    Copy,
+    /// It saves hard links for a local snapshot. If it cannot, one of the other methods takes over.
+    Links,
+    /// It is only flushed.
+    Position,
+}
+
+impl Method {
+    /// The author opts a custom state machine in to local snapshots, and the operator the key-value store.
+    pub(super) fn of(machine: &dyn StateMachine, policy: &SnapshotSection) -> Self {
+        if policy.checkpoints || machine.has_durable_state() && !machine.is_key_value() {
+            Self::Links
+        } else {
+            Self::Copy
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) enum Build {
+    #[default]
+    Idle,
+    /// A database flushes itself before it makes hard links, so doing that beforehand keeps the pause short.
+    Flushing(JoinHandle<()>, Reason),
+    Writing(JoinHandle<()>, Reason, LogId),
+}
+
+impl Build {
+    pub(super) fn is_running(&self) -> bool {
+        matches!(self, Self::Flushing(thread, _) | Self::Writing(thread, ..) if !thread.is_finished())
+    }
+}
+
+/// The outcome of the current [`Build`] step.
+pub(crate) struct Built(Result<()>);
+
+/// The state at a label, as the apply thread passes it on.
+enum Captured {
+    Position,
+    View(Box<dyn SnapshotView>, Job, Wanted),
+    Written(Written),
+}
+
+impl Snapshots {
+    pub(crate) fn is_building(&self) -> bool {
+        !matches!(self.build, Build::Idle)
+    }
+
+    pub(super) fn next_method(&self) -> Method {
+        if self.store.is_portable_demanded() { Method::Copy } else { self.method }
+    }
+
+    pub(super) fn begin(&mut self, reason: Reason) {
+        let may_link = match self.next_method() {
+            Method::Copy => self.method != Method::Copy && !self.machine.is_key_value(),
+            Method::Links => true,
+            Method::Position => false,
+        };
+        match may_link.then(|| self.on_thread(|worker| worker.flush())) {
+            Some(Ok(thread)) => self.build = Build::Flushing(thread, reason),
+            _ => self.write(reason),
+        }
+    }
+
+    fn write(&mut self, reason: Reason) {
+        self.meter.cover();
+        self.requests.serve_all();
+        let label = self.labels.applied.clone();
+        let at = label.at;
+        // Taking a snapshot does not change the state, and every replica would panic in the same way, so the node continues.
+        let captured = unless_panic(self.machine.is_key_value(), || self.capture(at));
+        match captured.and_then(|captured| self.on_thread(move |worker| worker.complete(captured, &label))) {
+            Ok(thread) => self.build = Build::Writing(thread, reason, at),
+            Err(error) => self.conclude(reason, at, Err(error)),
+        }
+    }
+
+    /// No entries are applied meanwhile.
+    fn capture(&mut self, at: LogId) -> Result<Captured> {
+        let is_key_value = self.machine.is_key_value();
+        if self.next_method() == Method::Links {
+            match self.store.build(is_key_value, |dir| self.machine.save_checkpoint(dir)) {
+                // A restart can resume only from a `last_applied` that the state machine advances.
+                Err(Error::Unsupported { .. }) if self.machine.has_durable_state() && !lags(&*self.machine, at) => {
+                    self.method = Method::Position;
+                }
+                Err(error @ Error::Unsupported { .. }) => {
+                    tracing::warn!(node = self.node, %error, "local snapshots are not possible; taking portable ones");
+                    self.method = Method::Copy;
+                }
+                saved => return Ok(Captured::Written(Written::new(saved?, Wanted::Local))),
+            }
+        }
+        if self.next_method() == Method::Position {
+            return Ok(Captured::Position);
+        }
+        let wanted = if self.store.is_portable_demanded() { Wanted::Portable } else { Wanted::Cheaper };
+        match self.machine.begin_snapshot()? {
+            Some(view) if stands_for(&*self.machine, view.last_applied(), at) => {
+                Ok(Captured::View(view, self.job(), wanted))
+            }
+            Some(view) => Err(Error::invalid(format!(
+                "the state machine's snapshot view is at entry {}, but the last applied entry is {at}",
+                view.last_applied()
+            ))),
+            None => {
+                let checksum = self.store.with_room(&self.job(), || {
+                    self.store
+                        .build(is_key_value, |dir| self.runtime.block_on(generate_snapshot(&*self.machine, dir, at)))
+                })?;
+                Ok(Captured::Written(Written::new(checksum, wanted)))
+            }
+        }
+    }
+
+    /// Describes a copy of the current state.
+    fn job(&self) -> Job {
+        Job::Build(match self.machine.key_value_counts() {
+            Some(counts) => Size::of_state(&counts, self.policy.compression != Compression::None),
+            None => Size { data: self.last_size().max(self.files.estimated_bytes()), ..Size::default() },
+        })
+    }
+
+    /// Runs a step in the background, and reports its outcome to [`built`](Self::built).
+    fn on_thread(&self, step: impl FnOnce(&Worker) -> Result<()> + Send + 'static) -> Result<JoinHandle<()>> {
+        let worker = Worker {
+            machine: Arc::clone(&self.machine),
+            files: Arc::clone(&self.files),
+            queue: Arc::clone(&self.queue),
+            events: Weak::clone(&self.events),
+            shutdown_seen_at: OnceLock::new(),
+        };
+        let queue = Arc::clone(&self.queue);
+        // The queue is closed only at shutdown, when the result no longer matters.
+        let report = |queue: &ApplyQueue, result| drop(queue.push(ApplyJob::Built(Built(result))));
+        let run = move || report(&worker.queue, step(&worker));
+        spawn(format!("d-engine-{}-snapshot", self.node), run, move |why| report(&queue, Err(Error::backend(why))))
+            .map_err(|source| Error::io("starting the snapshot thread", source))
+    }
+
+    /// Handles the outcome of a step. The state of a replica that `has_failed` must not become a snapshot.
+    pub(crate) fn built(&mut self, Built(result): Built, has_failed: bool) {
+        // The thread is about to exit. If it panicked, `result` already reports that.
+        match std::mem::take(&mut self.build) {
+            Build::Idle => {}
+            Build::Flushing(thread, reason) => {
+                let _ = thread.join();
+                match result {
+                    _ if has_failed => {}
+                    // The state may be the only copy, so the log must stay.
+                    Err(error) if self.next_method() != Method::Copy && self.machine.has_durable_state() => {
+                        self.requests.serve_all();
+                        self.conclude(reason, self.last_command(), Err(error));
+                    }
+                    _ => self.write(reason),
+                }
+            }
+            Build::Writing(thread, reason, at) => {
+                let _ = thread.join();
+                self.conclude(reason, at, result);
+            }
+        }
+    }
+
+    fn conclude(&mut self, reason: Reason, at: LogId, result: Result<()>) {
+        let was_waiting = self.store.shortage().is_some();
+        self.store.note_failure(result.as_ref().err());
+        match &result {
+            Ok(()) => {
+                tracing::info!(node = self.node, index = at.index, reason = reason.name(), "snapshot saved");
+                self.work.snapshots_made.add(1);
+                self.note_snapshot(at, self.store.newest().map_or(0, |record| record.metadata.size));
+            }
+            Err(error) => {
+                self.store.abandon_build();
+                self.postpone(error);
+                // The node keeps running, and its log grows until a snapshot succeeds.
+                if !(was_waiting && is_disk_full(error)) {
+                    tracing::warn!(node = self.node, %error, "failed to take a snapshot");
+                }
+            }
+        }
+        self.requests.reply(&result.map(|()| at).map_err(|error| format!("failed to take a snapshot: {error}")));
+    }
+
+    /// Waits for the build in progress, which the shutdown has cancelled.
+    pub(crate) fn finish(&mut self) {
+        if let Build::Flushing(thread, _) | Build::Writing(thread, ..) = std::mem::take(&mut self.build) {
+            let _ = thread.join();
+            self.store.abandon_build();
+        }
+    }
+
+    /// Whether applying must wait for the build. Its view retains all data that is overwritten meanwhile, up to a second copy.
+    pub(crate) fn is_short_of_memory(&self) -> bool {
+        let data_bytes = || self.machine.key_value_counts()?.memory_bytes;
+        self.build.is_running() && data_bytes().is_some_and(|bytes| memory::is_above(memory::PAUSE_PERCENT, bytes))
+    }
+
+    /// Blocks while [`is_short_of_memory`](Snapshots::is_short_of_memory).
+    pub(crate) fn wait_for_memory(&self) {
+        if !self.is_short_of_memory() {
+            return;
+        }
+        // Free memory that the allocator retains would look used.
+        d_engine_core::release_free_memory();
+        while self.is_short_of_memory() {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+}
+
+/// The part of a build that runs on the snapshot thread.
+struct Worker {
+    machine: Arc<dyn StateMachine>,
+    files: Arc<StateFiles>,
+    queue: Arc<ApplyQueue>,
+    events: Weak<EventLoop>,
+    shutdown_seen_at: OnceLock<Instant>,
+}
+
+impl Worker {
+    /// Flushes the state machine, keeps the snapshot, and lets consensus purge the log.
+    fn complete(&self, captured: Captured, Label { at, configuration }: &Label) -> Result<()> {
+        let unknown = || Error::invalid(format!("the membership as of entry {at} is unknown"));
+        let configuration = configuration.as_deref().ok_or_else(unknown)?;
+        let store = &self.files.snapshots;
+        let written = match captured {
+            Captured::Position => self.flush().and_then(|()| store.build_position())?,
+            Captured::View(view, job, wanted) => store.with_room(&job, || self.write_view(view, wanted))?,
+            // The built-in state machine has flushed its store to link it.
+            Captured::Written(written) if written.wanted == Wanted::Local && self.is_built_in() => written,
+            Captured::Written(written) => {
+                self.try_to_flush();
+                written
+            }
+        };
+        store.keep_built(*at, configuration, written, &mut &*self)?;
+        match store.newest().filter(|record| record.is_portable()) {
+            Some(record) => self.files.note_portable_bytes(record.metadata.size),
+            None => self.files.measure(),
+        }
+        if let Some(events) = self.events.upgrade() {
+            events.report(Input::SnapshotMade { last_included: *at });
+        }
+        Ok(())
+    }
+
+    fn write_view(&self, view: Box<dyn SnapshotView>, wanted: Wanted) -> Result<Written> {
+        // The copy may leave no room for the flush, but only the built-in store is known to flush while a view is open.
+        if self.is_built_in() {
+            self.try_to_flush();
+        }
+        let is_hashed = view.hashes_whole_file();
+        let write = |dir: &std::path::Path| view.write_cancellable(dir, &|| self.is_cancelled());
+        let checksum = self.files.snapshots.build(self.machine.is_key_value(), write)?;
+        if !self.is_built_in() {
+            self.try_to_flush();
+        }
+        Ok(Written { checksum, is_hashed, wanted })
+    }
+
+    /// Flushes for a snapshot that holds the state. A failure only costs a reload, and the purge may be what frees the disk.
+    fn try_to_flush(&self) {
+        if let Err(error) = self.flush() {
+            tracing::warn!(%error, "failed to flush the state machine; after a crash, it is restored from the snapshot");
+        }
+    }
+
+    fn flush(&self) -> Result<()> {
+        unless_panic(self.machine.is_key_value(), || self.files.flush_for_purge(&*self.machine))
+    }
+
+    fn is_built_in(&self) -> bool {
+        built_in(&*self.machine).is_some()
+    }
+
+    fn is_cancelled(&self) -> bool {
+        self.queue.is_closed() && self.shutdown_seen_at.get_or_init(Instant::now).elapsed() >= SHUTDOWN_GRACE
+    }
+}
+
+/// Cancels the node's own reading of the snapshot.
+impl Scrubber for &Worker {
+    fn pace(&mut self, _bytes: usize) -> Result<()> {
+        if self.is_cancelled() { Err(Error::backend("the node is shutting down")) } else { Ok(()) }
+    }
+
+    fn repaired(&mut self, _damage: Error) {}
+}
+
+fn unless_panic<T>(is_key_value: bool, call: impl FnOnce() -> Result<T>) -> Result<T> {
+    catch(call).unwrap_or_else(|panic| {
+        Err(Error::backend(format!("the state machine panicked: {}", panic.for_caller(is_key_value))))
+    })
+}

@@ -1,0 +1,122 @@
+//! The state machine's own files: flushes them, and estimates the room that they need.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use d_engine_core::space::check_optional_copy;
+use d_engine_core::{KeyValueCounts, Result, StateMachine};
+
+use super::machine::{built_in, is_data_on_disk};
+use crate::file_names::{KV, STATE};
+use crate::snapshots::store::SnapshotStore;
+use crate::snapshots::store::room::Job;
+use crate::space::budget::Size;
+use crate::util::fs::size_on_disk;
+use crate::util::sync::lock;
+
+/// Every method may block, except those for the [estimate](Self::estimated_bytes).
+pub(crate) struct StateFiles {
+    /// A volatile node has none.
+    data_dir: Option<PathBuf>,
+    pub(super) snapshots: Arc<SnapshotStore>,
+    estimated_bytes: AtomicU64,
+    flushing: Mutex<()>,
+}
+
+impl StateFiles {
+    pub(crate) fn new(data_dir: Option<PathBuf>, snapshots: Arc<SnapshotStore>) -> Self {
+        Self { data_dir, snapshots, estimated_bytes: AtomicU64::new(0), flushing: Mutex::default() }
+    }
+
+    /// Makes the state durable, so that a crash does not leave it behind the purged log.
+    pub(super) fn flush_for_purge(&self, machine: &dyn StateMachine) -> Result<()> {
+        if built_in(machine).is_some() {
+            // A store in memory would write a second copy, which loads no faster than the snapshot.
+            let is_cheap = is_data_on_disk(machine) || machine.has_durable_state();
+            return if is_cheap { flush_store(machine) } else { Ok(()) };
+        }
+        let _flushing = self.exclude_flushes();
+        // A custom state machine may write by path, and so into a directory that has taken the place of the node's.
+        self.snapshots.check_place()?;
+        if machine.has_durable_state() { machine.flush() } else { self.flush_if_it_fits(machine) }
+    }
+
+    /// A custom state machine need not expect a flush while it replaces its database.
+    pub(super) fn exclude_flushes(&self) -> MutexGuard<'_, ()> {
+        lock(&self.flushing)
+    }
+
+    /// Flushes `machine`. For a store in memory, that writes a copy of the state which only speeds up the next start, so it is skipped
+    /// unless it leaves the margins free.
+    pub(super) fn flush_if_it_fits(&self, machine: &dyn StateMachine) -> Result<()> {
+        if let Some((dir, size)) = self.saved_copy(machine)
+            && let Err(error) = check_optional_copy(size.expected, size_on_disk(&dir), &dir)
+        {
+            tracing::info!(%error, "skipping the last flush; the next start restores the state from the log");
+            return Ok(());
+        }
+        machine.flush()
+    }
+
+    /// Has `machine` rewrite its own files without the deleted data, if they fit.
+    pub(crate) fn release_space_of(&self, machine: &dyn StateMachine) -> Result<()> {
+        match self.saved_copy(machine) {
+            None => machine.release_space(),
+            Some((dir, size)) => self.snapshots.with_room(&Job::Rewrite { dir, size }, || machine.release_space()),
+        }
+    }
+
+    /// Gives up the spare snapshot if that makes room for the key-value store.
+    pub(super) fn make_room(&self) {
+        if let Some(dir) = self.existing(KV) {
+            self.snapshots.make_room_in(&dir);
+        }
+    }
+
+    /// Describes the installation of a snapshot in a state machine with these counts.
+    pub(crate) fn installation(&self, file_bytes: u64, counts: Option<KeyValueCounts>) -> Job {
+        let store_bytes = match counts.zip(self.existing(KV)) {
+            None => 0,
+            Some((counts, _)) if counts.memory_bytes.is_some() => file_bytes,
+            // A store may compress its data or keep it on another host, so its present size is the only evidence.
+            Some((_, dir)) => size_on_disk(&dir).min(file_bytes),
+        };
+        Job::Install { file_bytes, store_bytes, store_dir: self.existing(KV).or_else(|| self.existing(STATE)) }
+    }
+
+    /// The size of a custom state, which a local snapshot does not show: that of its last portable snapshot, or of its directory.
+    pub(crate) fn estimated_bytes(&self) -> u64 {
+        self.estimated_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn note_portable_bytes(&self, bytes: u64) {
+        self.estimated_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Raises the estimate to the size of the directory. A smaller size proves nothing, because the data may be on a server.
+    pub(super) fn measure(&self) {
+        let bytes = self.existing(STATE).map_or(0, |dir| size_on_disk(&dir));
+        self.estimated_bytes.fetch_max(bytes, Ordering::Relaxed);
+    }
+
+    /// The size of the copy on disk of a state that is kept in memory; 0 for any other state.
+    pub(super) fn saved_copy_bytes(&self, machine: &dyn StateMachine) -> u64 {
+        self.saved_copy(machine).map_or(0, |(dir, _)| size_on_disk(&dir))
+    }
+
+    /// For a state that is kept in memory, returns the directory of its copy on disk and the size of a new copy.
+    fn saved_copy(&self, machine: &dyn StateMachine) -> Option<(PathBuf, Size)> {
+        let counts = machine.key_value_counts().filter(|counts| counts.memory_bytes.is_some())?;
+        Some((self.existing(KV)?, Size::of_state(&counts, false)))
+    }
+
+    fn existing(&self, name: &str) -> Option<PathBuf> {
+        Some(self.data_dir.as_ref()?.join(name)).filter(|dir| dir.is_dir())
+    }
+}
+
+/// Flushes only the store of the key-value state machine. Its `flush` also finishes large deletions and saves the watch history.
+pub(crate) fn flush_store(machine: &dyn StateMachine) -> Result<()> {
+    machine.release_space()
+}

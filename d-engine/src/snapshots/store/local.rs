@@ -1,0 +1,92 @@
+//! Alternates between the two kinds of snapshot. A node that takes local snapshots builds a portable one only on demand, and replaces
+//! it with a local one afterwards.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use d_engine_core::snapshot::local::{Sizes, measure};
+
+use super::SnapshotStore;
+use super::files::Kind;
+use crate::util::sync::lock;
+
+/// Links are replaced once they alone keep this many bytes alive, and an eighth of their size.
+const OBSOLETE_BYTES_MIN: u64 = 16 << 20;
+/// How long links may keep files that the store has dropped, and that its scrub therefore no longer reads.
+const OBSOLETE_AGE_MAX: Duration = Duration::from_secs(10 * 60);
+/// How long a portable snapshot is kept for further peers and clients.
+const REUSE_PERIOD: Duration = Duration::from_secs(30);
+/// How long it is kept for an interrupted transfer.
+const RESUME_PERIOD: Duration = Duration::from_secs(10 * 60);
+
+/// The reasons to have a portable snapshot.
+#[derive(Default)]
+pub(super) struct Demand {
+    guards: Arc<()>,
+    is_state_damaged: AtomicBool,
+    is_transfer_unfinished: AtomicBool,
+    keeps_no_copy: AtomicBool,
+}
+
+impl SnapshotStore {
+    /// Until the guard is dropped, all new snapshots are portable.
+    pub(crate) fn demand_portable(&self) -> Arc<()> {
+        Arc::clone(&self.demand.guards)
+    }
+
+    pub(crate) fn is_portable_demanded(&self) -> bool {
+        Arc::strong_count(&self.demand.guards) > 1 || self.is_state_damaged()
+    }
+
+    /// While the state is damaged, no local snapshot is taken, because it would replace a snapshot that may be intact.
+    pub(crate) fn note_damaged_state(&self, is_damaged: bool) {
+        self.demand.is_state_damaged.store(is_damaged, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_state_damaged(&self) -> bool {
+        self.demand.is_state_damaged.load(Ordering::Relaxed)
+    }
+
+    /// Records whether the latest transfer to a peer has bytes left to send.
+    pub(crate) fn note_unfinished_transfer(&self, is_unfinished: bool) {
+        self.demand.is_transfer_unfinished.store(is_unfinished, Ordering::Relaxed);
+    }
+
+    /// Declares that portable snapshots are built only on demand, so that none is kept as a spare.
+    pub(crate) fn keep_no_copy(&self) {
+        self.demand.keeps_no_copy.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn keeps_no_copy(&self) -> bool {
+        self.demand.keeps_no_copy.load(Ordering::Relaxed)
+    }
+
+    /// Whether the snapshots and the log can rebuild a damaged state. The links of a local snapshot share the damage.
+    pub(crate) fn can_rebuild_state(&self) -> bool {
+        self.newest().is_none_or(|record| record.is_portable())
+    }
+
+    /// Whether the newest snapshot should be replaced even if the state is unchanged. Blocks.
+    pub(crate) fn is_replacement_due(&self, takes_local: bool, undemanded_for: Duration) -> bool {
+        let shelf = lock(&self.shelf);
+        let Some((newest, older)) = shelf.kept.split_last() else { return false };
+        match newest.kind {
+            Kind::Portable => {
+                let may_resume = self.demand.is_transfer_unfinished.load(Ordering::Relaxed);
+                let period = if may_resume { RESUME_PERIOD } else { REUSE_PERIOD };
+                takes_local && undemanded_for >= period && !shelf.is_being_read(newest.at())
+            }
+            // Only a reader has kept the older one.
+            Kind::Local { .. } if older.iter().any(|record| !shelf.is_being_read(record.at())) => true,
+            Kind::Local { has_links: false } => !takes_local,
+            Kind::Local { has_links: true } => {
+                let dir = self.dir_of(newest.at());
+                drop(shelf);
+                measure(&dir).is_ok_and(|Sizes { total, obsolete }| {
+                    obsolete >= OBSOLETE_BYTES_MIN.max(total / 8) || obsolete > 0 && self.age() >= OBSOLETE_AGE_MAX
+                })
+            }
+        }
+    }
+}
