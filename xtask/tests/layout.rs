@@ -241,6 +241,19 @@ fn folders_import_each_other_in_one_direction() {
 }
 
 #[test]
+fn imports_follow_the_order_in_the_architecture() {
+    let text = read("ARCHITECTURE.md");
+    for src in ["d-engine/src", "d-engine-kv/src"] {
+        let (_, section) = text.split_once(&format!("A module in `{src}` imports only")).unwrap();
+        let rows = section.lines().skip_while(|line| !line.starts_with('|')).map_while(|row| row.split('|').nth(1));
+        let names = rows.flat_map(|cell| cell.split('`').skip(1).step_by(2));
+        let order = Vec::from_iter(names.map(|name| name.trim_end_matches('/').trim_end_matches(".rs").to_owned()));
+        let found = folders::order_breaches(&root().join(src), &order);
+        assert!(found.is_empty(), "{src} differs from its table in ARCHITECTURE.md:\n{}", found.join("\n"));
+    }
+}
+
+#[test]
 fn files_import_each_other_in_one_direction() {
     let circles = |name: &&str| folders::file_circles(&root().join(name).join("src"));
     let found: Vec<String> = LAYERED_FILES.iter().flat_map(circles).collect();

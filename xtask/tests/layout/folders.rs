@@ -26,6 +26,15 @@ pub(crate) fn file_circles(crate_src: &Path) -> Vec<String> {
     circles(imports(crate_src))
 }
 
+/// Describes each top-level folder that `order` omits, and each import of an earlier folder by a later one.
+pub(crate) fn order_breaches(crate_src: &Path, order: &[String]) -> Vec<String> {
+    let imports = imports(crate_src);
+    let folders: BTreeSet<&String> = imports.keys().flat_map(|(from, to)| [from, to]).collect();
+    let omitted = folders.into_iter().filter(|folder| !folder.contains('/') && !order.contains(folder));
+    let upward = against(&imports, &Vec::from_iter(order)).into_iter().flat_map(|(_, uses)| uses.iter().cloned());
+    omitted.map(|folder| format!("{folder} is not listed")).chain(upward).collect()
+}
+
 /// Each description names the fewest imports whose removal breaks the cycle.
 fn circles(imports: Imports) -> Vec<String> {
     let reachable: BTreeMap<&String, BTreeSet<&String>> =
@@ -239,16 +248,27 @@ fn skip_item(tokens: &mut Peekable<IntoIter>) {
     tokens.find(is_end);
 }
 
-/// A crate of these files, with their texts, in a directory that is removed at the end.
 fn circles_of(test: &str, files: &[(&str, &str)]) -> Vec<String> {
+    check_crate(test, files, file_circles)
+}
+
+/// Runs `check` on a temporary crate that consists of these files.
+fn check_crate(test: &str, files: &[(&str, &str)], check: impl Fn(&Path) -> Vec<String>) -> Vec<String> {
     let src = std::env::temp_dir().join(format!("d-engine-xtask-{}-{test}", std::process::id()));
     for (file, text) in files {
         fs::create_dir_all(src.join(file).parent().unwrap()).unwrap();
         fs::write(src.join(file), text).unwrap();
     }
-    let circles = file_circles(&src);
+    let found = check(&src);
     fs::remove_dir_all(&src).unwrap();
-    circles
+    found
+}
+
+#[test]
+fn an_import_against_the_order_and_an_omitted_folder_are_reported() {
+    let files = [("a.rs", ""), ("b.rs", "use crate::{a::A, c::C, d::D};"), ("c.rs", ""), ("d.rs", "")];
+    let found = check_crate("order", &files, |src| order_breaches(src, &["a", "b", "c"].map(String::from)));
+    assert_eq!(found, ["d is not listed", "b.rs uses crate::a::A"]);
 }
 
 #[test]
