@@ -181,6 +181,37 @@ impl Node {
         self.core().read_bytes(key.as_ref(), mode).await
     }
 
+    /// Waits until this node has applied every entry that was committed before the call.
+    ///
+    /// A query of the state machine's own database that starts afterwards is linearizable. This works on any node, requires a leader
+    /// with a quorum, and writes nothing to the log.
+    ///
+    /// The barrier is not a lock: the node may apply entries or install a snapshot during your query, so query a consistent view.
+    ///
+    /// # Errors
+    /// Same as [`read`](Node::read). Returns [`ClientError::Unavailable`] after the request timeout, and if this node has failed or is
+    /// installing a snapshot.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn read_barrier(&self) -> Result<()> {
+        self.core().read_barrier().await
+    }
+
+    /// Waits until this node has applied the entry `at`, which is the [`Reply::at`] of a request to any node of this cluster.
+    ///
+    /// A query of the state machine's own database then reflects that request, but may miss later writes. The call does not contact
+    /// other nodes, so it needs no quorum. It compares only the index, because the entry of a reply is committed.
+    ///
+    /// # Errors
+    /// Same as [`read_barrier`](Node::read_barrier).
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn wait_applied(&self, at: LogId) -> Result<()> {
+        self.core().wait_applied(at.index).await
+    }
+
     /// Returns this node's current view of itself and its cluster, without contacting other nodes.
     pub fn status(&self) -> NodeStatus {
         self.core().status()

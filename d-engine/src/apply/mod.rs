@@ -23,7 +23,7 @@ mod trimmer;
 mod waiters;
 pub(crate) mod worker;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -79,6 +79,7 @@ pub(crate) struct Applier {
     pub(crate) checks: Option<Checks>,
     /// Records the learners that are meant to vote.
     pub(crate) promotions: Arc<Promotions>,
+    pub(crate) is_installing: Arc<AtomicBool>,
     /// Records access changes before they are applied.
     pub(crate) access_floor: Arc<AccessFloor>,
     clock: Ticks,
@@ -122,6 +123,7 @@ impl Applier {
             snapshots,
             checks: None,
             promotions: Arc::default(),
+            is_installing: Arc::default(),
             access_floor: Arc::default(),
             clock,
             pace: Pace::new(),
@@ -298,6 +300,7 @@ impl Applier {
             }
             Ok(()) => Ok(Ok(())),
         };
+        self.is_installing.store(true, Ordering::SeqCst);
         let ok = match retry_while_short("installing a snapshot", events, || is_over(&queue), install) {
             Ok(Ok(())) => true,
             // Waiting here would keep the node from voting, and from accepting a smaller snapshot. It refuses the next offers instead.
@@ -323,6 +326,8 @@ impl Applier {
                 false
             }
         };
+        // It stays set after a fatal error, which may have left the state half replaced.
+        self.is_installing.store(false, Ordering::SeqCst);
         if ok {
             // The skipped entries may have cancelled them. The leader appends the current ones again.
             self.promotions.retain(|_| false);

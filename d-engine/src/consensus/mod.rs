@@ -207,6 +207,10 @@ impl Consensus {
             }
             Event::Transfer { to, reply } => Input::Transfer { id: calls.order(Order::Transfer(reply)), to },
             Event::Mark { data, reply } => Input::Mark { id: calls.order(Order::Mark(reply)), data: *data },
+            Event::WaitApplied { index, reply } => {
+                self.jobs.push(ApplyJob::ReadAt { index, reply });
+                return None;
+            }
             Event::Snapshot { freshness, reply } => {
                 self.jobs.push(ApplyJob::Snapshot { freshness, reply });
                 return None;

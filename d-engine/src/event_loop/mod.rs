@@ -56,6 +56,11 @@ pub(crate) enum Event {
         by_lease: bool,
         reply: ReplySender<()>,
     },
+    /// The reply is sent once this node has applied `index`.
+    WaitApplied {
+        index: u64,
+        reply: ReplySender<()>,
+    },
     /// The reply is the index of the new configuration, once it has committed.
     Change {
         change: Box<Change>,
@@ -314,6 +319,10 @@ impl EventLoop {
     pub(crate) fn read_alone(&self, by_lease: bool) -> Result<ReplyReceiver<()>, NotAccepted> {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
         self.read(by_lease, deadline).map(|submitted| submitted.receiver)
+    }
+
+    pub(crate) fn wait_applied(&self, index: u64) -> Result<ReplyReceiver<()>, NotAccepted> {
+        self.submit(|reply| Event::WaitApplied { index, reply })
     }
 
     pub(crate) fn change(&self, change: Change) -> Result<ReplyReceiver<u64>, NotAccepted> {

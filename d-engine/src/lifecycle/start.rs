@@ -207,6 +207,7 @@ async fn run(setup: Setup) -> Started {
     let ticks = Ticks::new(node.id(), Arc::clone(&clock), view.leadership());
     let mut applier = Applier::new(log.clone(), &node.config.storage, applied.clone(), policy, ticks);
     applier.promotions = Arc::clone(&view.promotions);
+    applier.is_installing = Arc::clone(&view.is_installing);
     applier.access_floor = recovered.access_floor;
     applier.replay_until = view.status().last.index;
     applier.replay_guard = replay_guard;

@@ -58,6 +58,8 @@ pub(crate) struct View {
     pub(crate) holds: Holds,
     pub(crate) space: Space,
     pub(crate) promotions: Arc<Promotions>,
+    /// A received snapshot is replacing the state.
+    pub(crate) is_installing: Arc<AtomicBool>,
     hello: watch::Sender<Hello>,
     /// How often another leader than before has become known.
     pub(crate) leader_changes: Total,
@@ -83,6 +85,7 @@ impl View {
             holds: Holds::new(&status),
             space: Space::default(),
             promotions: Arc::default(),
+            is_installing: Arc::default(),
             events: Events::new(&status),
             hello: watch::Sender::new(Hello { cluster, incarnation: identity.incarnation, ..hello }),
             catch_up: Mutex::new(CatchUp::new(&status)),

@@ -47,6 +47,7 @@ mod own_state;
 mod passing_faults;
 mod power_cuts;
 mod quota;
+mod read_barriers;
 mod readiness;
 mod rebuild;
 mod released_data;

@@ -3,7 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use d_engine_api::{ReadMode, Reply, Result};
+use d_engine_api::{ClientError, ReadMode, Reply, Result};
+use tokio::time::timeout_at;
 
 use crate::event_loop::Kind;
 use crate::node_core::NodeCore;
@@ -35,6 +36,46 @@ impl NodeCore {
     pub(super) fn read_here(&self, query: Bytes) -> Result<Reply> {
         let (response, at) = self.with_machine(|machine| machine.read_at(query))?;
         Ok(Reply { at, response })
+    }
+
+    /// Waits as a linearizable read does, for a caller that queries the state itself.
+    pub(crate) async fn read_barrier(&self) -> Result<()> {
+        self.check_readable()?;
+        self.make_fresh(0, ReadMode::Linearizable).await?;
+        self.check_readable()
+    }
+
+    /// Waits until this node has applied `index`, without asking other nodes.
+    pub(crate) async fn wait_applied(&self, index: u64) -> Result<()> {
+        self.check_readable()?;
+        if self.applied() >= index {
+            return Ok(());
+        }
+        let _permit = self.events.admit(Kind::Other, 0)?;
+        let reply = timeout_at(self.deadline(), self.events.wait_applied(index)?).await;
+        self.check_readable()?;
+        match reply.map(|reply| self.outcome_of_read(reply)).ok().transpose()? {
+            Some(Attempt::Done(())) => Ok(()),
+            Some(Attempt::NotLeader) | None => Err(ClientError::unavailable(format!(
+                "node {} did not apply entry {index} within {} ms, and is at entry {}; retry, or use another node",
+                self.id(),
+                self.config.limits.request_timeout_ms,
+                self.applied()
+            ))),
+        }
+    }
+
+    /// Fails if the state may be damaged, closed or half replaced.
+    fn check_readable(&self) -> Result<()> {
+        self.serving()?;
+        if self.view.has_failed() {
+            return Err(self.ended());
+        }
+        if self.view.is_installing.load(Ordering::SeqCst) {
+            let why = format!("node {} is installing a snapshot; retry, or use another node", self.id());
+            return Err(ClientError::unavailable(why));
+        }
+        Ok(())
     }
 
     /// Returns once this node's own copy is as fresh as `mode` asks for. A call of `bytes` waits meanwhile.
