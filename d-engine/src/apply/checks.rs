@@ -4,9 +4,8 @@
 //! therefore cannot stop it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
 use std::sync::{Arc, Mutex, Weak};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use d_engine_api::DigestReport;
@@ -43,8 +42,10 @@ pub(crate) struct Checks {
     started_at: LogId,
     /// The index of the previous check, and a checksum of all responses since. `None` if this replica has missed some.
     answers: Option<(u64, u32)>,
-    /// The hashing thread, which is cancelled when the sender is dropped.
-    hashing: Option<(Sender<()>, JoinHandle<()>)>,
+    /// Dropping it cancels the hashing thread, whose handle is [`View::check_thread`].
+    hashing: Option<Sender<()>>,
+    /// How long applying may wait for a cancelled check to finish its current read.
+    cancel_limit: Duration,
 }
 
 /// Shared with the hashing thread.
@@ -85,6 +86,7 @@ impl Checks {
             started_at: status.last,
             answers: (applied == 0).then_some((0, 0)),
             hashing: None,
+            cancel_limit: config.stall_limit() / 2,
         }
     }
 
@@ -103,9 +105,10 @@ impl Checks {
             Ok(Mark::Check) => {
                 let answers = self.answers.replace((entry.index, 0));
                 let is_check = |entry: &Entry| Mark::is_in(entry) && entry.data == Mark::Check.encode();
-                // A replica that catches up would otherwise start, and cancel, every check that it has missed. Cancelling a stalled
-                // one would block this thread too.
-                if !is_replayed && !following.iter().any(is_check) && !self.replica.view.is_digest_stalled() {
+                // A replica that catches up would otherwise start, and cancel, every check that it has missed.
+                let is_wanted = !is_replayed && !following.iter().any(is_check);
+                // A stalled check is not cancelled, because its read may yet report damage.
+                if is_wanted && !self.replica.view.is_digest_stalled() && self.cancel() {
                     self.begin(entry.index, answers, machine);
                 }
             }
@@ -130,7 +133,6 @@ impl Checks {
     }
 
     fn begin(&mut self, index: u64, answers: Option<(u64, u32)>, machine: &dyn StateMachine) {
-        self.cancel();
         *lock(&self.replica.comparison) = Comparison { index, ..Comparison::default() };
         let mut report = DigestReport::default();
         (report.index, report.is_running) = (index, true);
@@ -152,7 +154,10 @@ impl Checks {
             Ok((cancel, thread.map_err(|source| Error::io("starting the thread of the check", source))?))
         });
         match begun {
-            Ok(hashing) => self.hashing = Some(hashing),
+            Ok((cancel, thread)) => {
+                self.hashing = Some(cancel);
+                *lock(&self.replica.view.check_thread) = Some(thread);
+            }
             Err(error) => self.replica.finish(report, Err(error)),
         }
     }
@@ -163,13 +168,24 @@ impl Checks {
         self.answers = None;
     }
 
-    /// Cancels hashing, and waits until the state machine's view is closed.
-    fn cancel(&mut self) {
-        if let Some((cancel, thread)) = self.hashing.take() {
-            drop(cancel);
-            // The thread catches its panics.
-            let _ = thread.join();
+    /// Cancels hashing, and returns whether the state machine's view is closed. A read that hangs is left behind, and the replica
+    /// skips the checks until it returns.
+    fn cancel(&mut self) -> bool {
+        let view = &self.replica.view;
+        if self.hashing.take().is_some() {
+            let since = Instant::now();
+            while view.is_hashing() && !view.is_digest_stalled() && since.elapsed() < self.cancel_limit {
+                std::thread::sleep(Duration::from_millis(1));
+            }
         }
+        let is_hung = view.is_hashing();
+        if is_hung {
+            tracing::warn!(
+                node = self.replica.node,
+                "a cancelled consistency check is still waiting for a read of the state; continuing without it"
+            );
+        }
+        !is_hung
     }
 }
 
@@ -195,11 +211,9 @@ impl Replica {
         let (mut due, mut measured_at) = (Instant::now(), Instant::now());
         let is_above = |percent: u64| memory_bytes.is_some_and(|bytes| memory::is_above(percent, bytes));
         let ceiling = memory_ceiling(is_above, release_free_memory);
-        view.digest(&mut |bytes| {
+        let digest = view.digest(&mut |bytes| {
             if self.view.is_digest_stalled() {
-                return Err(Error::backend(
-                    "the check was cancelled, because a read took too long; the next one waits longer",
-                ));
+                return Err(self.cancellation());
             }
             let now = Instant::now();
             let slowdown = if self.is_busy.swap(false, Ordering::Relaxed) { BUSY_SLOWDOWN } else { 1.0 };
@@ -209,7 +223,7 @@ impl Replica {
             self.expect_progress_after(due);
             let pause = Some(due.saturating_duration_since(now)).filter(|pause| *pause >= SLEEP_MIN);
             if cancelled.recv_timeout(pause.unwrap_or_default()) != Err(RecvTimeoutError::Timeout) {
-                return Err(Error::backend("the check was cancelled"));
+                return Err(self.cancellation());
             }
             if now - measured_at >= MEMORY_INTERVAL {
                 measured_at = now;
@@ -218,6 +232,15 @@ impl Replica {
                 }
             }
             Ok(())
+        });
+        // A snapshot may have replaced the state since, so neither a digest nor damage would say anything about this replica.
+        if cancelled.try_recv() == Err(TryRecvError::Disconnected) { Err(self.cancellation()) } else { digest }
+    }
+
+    fn cancellation(&self) -> Error {
+        Error::backend(match self.view.is_digest_stalled() {
+            true => "the check was cancelled, because a read took too long; the next one waits longer",
+            false => "the check was cancelled",
         })
     }
 

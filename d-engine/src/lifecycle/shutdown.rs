@@ -120,6 +120,9 @@ impl Shutdown {
         self.close();
         let threads = std::mem::take(&mut *lock(&self.threads));
         let mut hanging = join_all(threads, JOIN_MAX).await;
+        let view = &self.node.view;
+        wait_while(JOIN_MAX, || hanging.is_empty() && view.is_hashing() && !view.is_digest_stalled()).await;
+        hanging.extend(join_all(self.take_check_thread(), DRAIN_MAX).await);
         hanging.extend(join_all(self.close_store(), if hanging.is_empty() { JOIN_MAX } else { DRAIN_MAX }).await);
         for thread in &hanging {
             tracing::error!(
@@ -130,6 +133,11 @@ impl Shutdown {
         }
         tracing::info!(node = self.node.id(), "stopped");
         hanging
+    }
+
+    /// The applier has cancelled this thread. If it hangs in a read, it keeps the store open.
+    fn take_check_thread(&self) -> Vec<JoinHandle<()>> {
+        lock(&self.node.view.check_thread).take().into_iter().collect()
     }
 
     /// Releases the state machine on a thread, because closing its store may block, and a read may hang.
@@ -186,7 +194,9 @@ impl Drop for Shutdown {
         let mut hanging = join_all_blocking(std::mem::take(&mut *lock(&self.threads)), DROP_MAX);
         if !self.ended.initialized() {
             let limit = if hanging.is_empty() { DROP_MAX } else { DRAIN_MAX };
-            hanging.extend(join_all_blocking(self.close_store(), limit));
+            let mut threads = self.take_check_thread();
+            threads.extend(self.close_store());
+            hanging.extend(join_all_blocking(threads, limit));
         }
         for thread in hanging {
             tracing::warn!(

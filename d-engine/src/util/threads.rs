@@ -12,6 +12,8 @@ use tokio::task::JoinError;
 
 /// The interval between checks of whether a thread has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// The interval at which a slow join is logged.
+const NOTICE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A caught panic. A store's message can quote any of its data, so it is logged, and `Display` only refers to the log.
 #[derive(PartialEq, Eq)]
@@ -93,7 +95,14 @@ pub(crate) fn spawn_blocking<T: Send + 'static>(
 /// end of the application's runtime.
 pub(crate) async fn join_all(threads: Vec<JoinHandle<()>>, within: Duration) -> Vec<String> {
     let until = Instant::now() + within;
-    while !threads.iter().all(JoinHandle::is_finished) && Instant::now() < until {
+    let mut notice_at = Instant::now() + NOTICE_INTERVAL;
+    while let Some(running) = threads.iter().find(|thread| !thread.is_finished())
+        && Instant::now() < until
+    {
+        if Instant::now() >= notice_at {
+            notice_at = Instant::now() + NOTICE_INTERVAL;
+            tracing::warn!(thread = running.thread().name(), "waiting for a thread to exit");
+        }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     join_all_blocking(threads, Duration::ZERO)

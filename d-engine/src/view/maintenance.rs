@@ -54,6 +54,11 @@ impl View {
         lock(&self.maintenance).is_digest_stalled()
     }
 
+    /// Whether the thread of a consistency check has yet to exit.
+    pub(crate) fn is_hashing(&self) -> bool {
+        lock(&self.check_thread).as_ref().is_some_and(|thread| !thread.is_finished())
+    }
+
     pub(crate) fn unreadable_state(&self) -> Option<(u64, String)> {
         self.unreadable_state.borrow().clone()
     }

@@ -12,6 +12,7 @@ mod stall;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use d_engine_api::metrics::Total;
@@ -45,6 +46,8 @@ pub(crate) struct View {
     stall: Mutex<Option<Stall>>,
     catch_up: Mutex<CatchUp>,
     maintenance: Mutex<Maintenance>,
+    /// The thread of the latest consistency check. It can outlive the applier, so the shutdown joins it.
+    pub(crate) check_thread: Mutex<Option<JoinHandle<()>>>,
     /// The index and the error of the latest check that finished, if it could not read the state.
     pub(crate) unreadable_state: watch::Sender<Option<(u64, String)>>,
     leadership: watch::Sender<Leadership>,
@@ -92,6 +95,7 @@ impl View {
             status: Mutex::new(status),
             stall: Mutex::default(),
             maintenance: Mutex::default(),
+            check_thread: Mutex::default(),
             unreadable_state: watch::Sender::new(None),
             leader_changes: Total::default(),
             transfers: Mutex::default(),

@@ -330,6 +330,50 @@ async fn a_replica_whose_reads_hang_is_unchecked_and_keeps_applying_and_one_that
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_hung_check_delays_no_installation_and_its_late_error_is_not_damage() {
+    /// The state of a read that hangs, and then fails.
+    #[derive(Default)]
+    struct BadSector {
+        volume: tokio::sync::Mutex<()>,
+        reads: AtomicU64,
+    }
+    struct Reading(Option<Arc<BadSector>>);
+    impl StoreHooks for Reading {
+        fn before_scan(&self) -> Result<()> {
+            let is_check = std::thread::current().name() == Some("kv-digest");
+            if let Some(sector) = self.0.as_ref().filter(|it| is_check && it.reads.fetch_add(1, Ordering::SeqCst) == 0)
+            {
+                drop(sector.volume.blocking_lock());
+                return Err(Error::corrupt("table 7"));
+            }
+            Ok(())
+        }
+    }
+    let sector = Arc::new(BadSector::default());
+    let shared = Arc::clone(&sector);
+    let machine = move |id| {
+        KvStateMachine::new(HookedStore::new(MemKvStore::new(), Reading((id == 3).then(|| shared.clone())))).unwrap()
+    };
+    let cluster = configured_cluster_of(|config| config.election_timeout_ms(800, 1_000), machine).await;
+    let node = cluster.node(1).unwrap();
+    let hung = cluster.node(3).unwrap();
+    make_leader(&node, 1).await;
+    eventually(|| node.put("key", "old")).await;
+    let hang = sector.volume.lock().await;
+    eventually(|| node.operate(Operation::Check)).await;
+    until("the read hangs", || sector.reads.load(Ordering::SeqCst) > 0).await;
+
+    cluster.isolate(3);
+    purge_beyond(&node, eventually(|| node.put("key", "new")).await.index).await;
+    cluster.heal();
+    assert_eq!(eventually(|| hung.get("key")).await.value.unwrap(), "new");
+
+    drop(hang);
+    until("hashing ends", || hung.report().digest.unwrap().error.is_some_and(|why| why.contains("cancelled"))).await;
+    assert_all_run(&cluster);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_slow_check_delays_neither_writes_nor_the_shutdown() {
     let mut config = NodeConfig::for_dir("unused");
     config.repair.scrub_bytes_per_s = 1;
