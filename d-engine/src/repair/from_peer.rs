@@ -14,6 +14,7 @@ use d_engine_raft::StartError;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 
+use super::sources::{Requests, Response};
 use super::{Repair, diagnosis, labels, quarantine, sources};
 use crate::backend::Storage;
 use crate::damage::origin::OriginFile;
@@ -24,11 +25,9 @@ use crate::error::{StartupStep, blocking};
 pub(super) use crate::file_names::INCOMING;
 use crate::open::Parts;
 use crate::snapshots::store::{Record, SnapshotStore};
-use crate::standing::survey::Other;
 use crate::{NodeConfig, StartupError};
 
-/// How long a peer may take to write its snapshot, and to send each chunk.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How long a peer may take to send each chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An open log whose summary and hard state are readable and agree.
@@ -120,23 +119,29 @@ impl Repair<'_> {
         let (needed, cluster) = (through.max(intact.summary.purged.index).max(1), intact.identity.cluster);
         self.check_sources(cluster).await?;
         let deadline = self.deadline();
+        let mut requests = Requests::new(deadline - Instant::now());
         loop {
             let mut seen = self.survey().await?;
             seen.responses.retain(|other| other.status().cluster == cluster && !other.status().has_failed());
             seen.check_agreement(cluster).map_err(|why| self.pending(&why.to_string()))?;
             let mut found = seen.responses;
-            sources::sort(&mut found);
-            for peer in found.iter().filter(|other| other.status().applied >= needed) {
-                let downloaded = self.download(peer, cluster, needed).await;
+            let has_peers = !found.is_empty();
+            let differing = sources::sort(&mut found);
+            found.retain(|other| other.status().applied >= needed);
+            if requests.ask_one_more(found, &differing) {
+                let Some(response) = requests.next_response().await else { continue };
+                let peer = response.peer.status().node;
+                let downloaded = self.download(response, cluster, needed).await;
                 if !matches!(downloaded, Ok(Ok(_))) {
                     self.on_disk(|dir, _| remove_incoming(dir)).await?;
                 }
                 match downloaded? {
                     Ok(term) => return self.accept(intact, term).await.map(|()| true),
-                    Err(why) => tracing::info!(peer = peer.status().node, why, "a peer has not supplied a snapshot"),
+                    Err(why) => tracing::info!(peer, why, "a peer has not supplied a snapshot"),
                 }
+                continue;
             }
-            if !found.is_empty() && Instant::now() >= deadline {
+            if has_peers && Instant::now() >= deadline {
                 return Ok(false);
             }
             let why = format!(
@@ -149,12 +154,16 @@ impl Repair<'_> {
     }
 
     /// Returns a term in which the snapshot was committed. The outer error is this node's, and the inner one is the peer's.
-    async fn download(&self, peer: &Other, cluster: u128, needed: u64) -> Result<Result<u64, String>, StartupError> {
-        let asked_at = Instant::now();
-        let mut source = match timeout(SNAPSHOT_TIMEOUT, peer.snapshot()).await {
-            Ok(Ok(source)) => source,
-            Ok(Err(error)) => return Ok(Err(error.to_string())),
-            Err(_) => return Ok(Err("it did not take a snapshot in time".to_owned())),
+    async fn download(
+        &self,
+        response: Response,
+        cluster: u128,
+        needed: u64,
+    ) -> Result<Result<u64, String>, StartupError> {
+        let Response { peer, snapshot, cost } = response;
+        let mut source = match snapshot {
+            Ok(source) => source,
+            Err(why) => return Ok(Err(why)),
         };
         let SnapshotHead { metadata, digest, .. } = source.head();
         let at = metadata.last_included;
@@ -164,7 +173,7 @@ impl Repair<'_> {
             )));
         }
         self.on_disk(|dir, _| remove_incoming(dir)).await?;
-        self.wait_for_space(metadata.size, asked_at.elapsed()).await?;
+        self.wait_for_space(metadata.size, cost).await?;
         // A much later leader may have committed the snapshot's last entry, so the term of that entry is not enough.
         let term = match peer.term().await {
             Ok(term) => term.max(at.term),

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use d_engine::file::{FileKvStore, FileStorageEngine, Files};
@@ -15,6 +15,7 @@ use d_engine::{Backend, KvCommand, KvStateMachine, LocalRouter, Node, NodeBuilde
 use tokio::time::{sleep, timeout};
 
 use crate::support::faulty::{Fault, Faulty, Step};
+use crate::support::hooked::{HookedStore, StoreHooks};
 use crate::support::{OverTcp, WITHIN, builder, digests_are_equal, eventually, in_process, shut_down, until};
 
 /// Three nodes on files in this process, with one acknowledged write.
@@ -141,6 +142,50 @@ async fn an_emptied_or_unreadable_replica_returns_as_a_new_incarnation() {
     assert!(is_set_aside(&dir, "log") && dir.join("node.toml").exists());
     assert!(first != second && second != nodes[2].status().incarnation);
     digests_are_equal(&nodes).await;
+    shut_down(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repair_turns_from_a_hung_peer_to_another_and_retries_that_one() {
+    /// The first snapshot of any peer hangs, and the second fails.
+    #[derive(Clone, Default)]
+    struct Volumes {
+        hang: Arc<tokio::sync::Mutex<()>>,
+        scans: Arc<AtomicUsize>,
+    }
+    impl StoreHooks for Volumes {
+        fn before_scan(&self) -> Result<(), Error> {
+            if std::thread::current().name() == Some("kv-snapshot") {
+                match self.scans.fetch_add(1, Ordering::SeqCst) {
+                    0 => drop(self.hang.blocking_lock()),
+                    1 => return Err(Error::backend("a passing fault")),
+                    _ => {}
+                }
+            }
+            Ok(())
+        }
+    }
+    let three = Three::new();
+    let volumes = Volumes::default();
+    let mut nodes = Vec::new();
+    for id in [1, 2] {
+        let log = FileStorageEngine::open(three.dir(id).join("log")).unwrap();
+        let machine = KvStateMachine::new(HookedStore::new(MemKvStore::new(), volumes.clone())).unwrap();
+        let peer = three.builder(id).storage_engine(Arc::new(log)).state_machine(Arc::new(machine));
+        nodes.push(peer.start().await.unwrap());
+    }
+    nodes.push(three.start(3).await);
+    eventually(|| nodes[0].put("acknowledged", "yes")).await;
+    digests_are_equal(&nodes).await;
+    stop_last(&mut nodes).await;
+    mark(&three.dir(3), "diverged");
+
+    let hang = volumes.hang.lock().await;
+    assert_eq!(volumes.scans.load(Ordering::SeqCst), 0);
+    nodes.push(three.start(3).await);
+    repaired(&nodes[2], &["snapshot"]).await;
+    assert!(volumes.scans.load(Ordering::SeqCst) > 2);
+    drop(hang);
     shut_down(nodes).await;
 }
 
