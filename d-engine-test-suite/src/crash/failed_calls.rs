@@ -71,7 +71,9 @@ async fn one_failure<S: Subject>(
     let trace = why.ok("reading the strace output", fs::read_to_string(&trace).map_err(Error::from))?;
     let mut failed = trace.lines().filter(|line| line.ends_with("(INJECTED)"));
     let had_before = |line: &str| prepared.files.iter().any(|file| line.contains(&format!("<{}>", file.display())));
-    if ended && let Some(line) = failed.clone().find(|line| had_before(line)) {
+    // Without flags, this call writes nothing. RocksDB makes it to find out whether the system has it.
+    let is_probe = |line: &str| line.contains("sync_file_range(") && line.contains(", 0, 0, 0)");
+    if ended && let Some(line) = failed.clone().find(|line| had_before(line) && !is_probe(line)) {
         let expected = format!("{what} is reported by the affected call or a later call");
         return Err(why
             .violation(expected, format!("all {CALLS} calls made by the process succeeded; strace recorded: {line}")));
