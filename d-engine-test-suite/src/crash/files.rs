@@ -7,6 +7,9 @@ use tempfile::TempDir;
 
 use crate::crash::process::MEMORY;
 
+/// Starts the name of a directory that holds a received snapshot. The disk model follows its files, which a store may link or copy.
+pub(crate) const RECEIVED: &str = "d-engine-received-";
+
 /// Every file below a directory, in order.
 pub(crate) fn files_below(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();

@@ -53,6 +53,11 @@ pub(crate) trait Subject: Sized {
     /// Whether what was flushed survives a loss of power.
     fn survives_power_loss(&self, store: &Self::Store) -> bool;
 
+    /// Whether a node relies on this store as its only copy of the state.
+    fn has_durable_state(&self, _store: &Self::Store) -> bool {
+        false
+    }
+
     /// Whether calls need no flush to be durable.
     fn writes_are_durable(&self, _store: &Self::Store) -> bool {
         false
@@ -195,6 +200,8 @@ pub(crate) enum Style {
     Growing,
     /// Writes of printable text that only add, each large for its store.
     Bulk,
+    /// For a state machine, the installation of a snapshot over another state. Otherwise like `Mixed`.
+    Install,
 }
 
 impl Style {
@@ -206,11 +213,12 @@ impl Style {
             Self::Flush => "flush",
             Self::Growing => "growing",
             Self::Bulk => "bulk",
+            Self::Install => "install",
         }
     }
 
     pub(crate) fn of(name: &str) -> Option<Self> {
-        [Self::Mixed, Self::Tour, Self::Unflushed, Self::Flush, Self::Growing, Self::Bulk]
+        [Self::Mixed, Self::Tour, Self::Unflushed, Self::Flush, Self::Growing, Self::Bulk, Self::Install]
             .into_iter()
             .find(|style| style.name() == name)
     }

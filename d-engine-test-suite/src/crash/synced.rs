@@ -12,6 +12,7 @@ use super::{CrashLaw, Setup};
 use crate::crash::subject::{History, Style, Subject};
 use crate::model::is_quick;
 use crate::reopen::open_patiently;
+use crate::suite::durable::NOT_DURABLE;
 use crate::suite::law::{Early, Outcome, Violation, held, not_checked};
 use crate::suite::show::Show;
 
@@ -235,6 +236,35 @@ async fn in_every_method<S: Subject>(
         previous = [std::mem::take(&mut previous[1]), call];
     }
     Ok(())
+}
+
+/// A crash at any system call of an installation leaves the old state or the new one. The tour installs only into an empty store.
+pub(crate) async fn installation<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Early> {
+    let setup = Setup::new(law).await?;
+    let store = setup.why.ok("opening the store", open_patiently(|| setup.subject.open()).await)?;
+    if !setup.subject.has_durable_state(&store) {
+        return not_checked(NOT_DURABLE);
+    }
+    drop(store);
+    let images = Images::new(&setup)?;
+    let traced = Traced::run(&setup, &[(Style::Unflushed, 2), (Style::Flush, 1), (Style::Install, 1)])?;
+    let mut replay = traced.replay(&setup);
+    let mut random = fastrand::Rng::with_seed(5);
+    let mut is_checked = false;
+    while let Some(Step::Changed(_)) = replay.step()? {}
+    while let Some(Step::Changed(call)) = replay.step()? {
+        is_checked = true;
+        for (what, mut survivors) in
+            crashes(&setup, &mut random).into_iter().filter(|(what, _)| *what == KILL || !is_quick())
+        {
+            let when = format!("after {what} immediately following {}", words(&call));
+            setup.expect_state(&images.make(&replay.disk, &mut *survivors)?, &replay.possible, &when).await?;
+        }
+    }
+    if setup.survives_power_loss {
+        expect_synced(&images, &replay.disk, replay.state(), "apply_snapshot_from_file()").await?;
+    }
+    if is_checked { held() } else { not_checked(NO_CHANGE) }
 }
 
 /// A file that an interrupted call has left must not disturb a later call.

@@ -76,6 +76,7 @@ macro_rules! __kv_store_laws {
                 get_many_answers_in_order
                 reads_never_see_half_a_batch
                 flushed_writes_survive_a_reopen
+                a_durable_state_keeps_its_promise
                 a_reopen_shows_a_prefix_of_the_writes
                 replace_all_is_durable_on_return
                 replaced_values_stay_away_after_a_delete
@@ -162,6 +163,7 @@ impl<B: KvStoreBuilder> Suite<B> for KvStoreTestSuite {
         "two_directories_are_independent",
         "a_store_moves_with_its_directory",
         "what_open_shows_is_durable",
+        "a_durable_state_keeps_its_promise",
         "a_checkpoint_keeps_its_contents",
     ];
 

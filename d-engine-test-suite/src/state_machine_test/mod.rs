@@ -115,6 +115,7 @@ macro_rules! __state_machine_laws {
                 a_snapshot_is_refused_under_another_label
                 a_damaged_snapshot_leaves_the_old_state
                 a_view_holds_its_moment
+                a_cancelled_snapshot_changes_nothing
                 equal_states_have_equal_digests
                 different_states_have_different_digests
                 a_digest_holds_its_moment
@@ -122,10 +123,14 @@ macro_rules! __state_machine_laws {
                 a_reopen_shows_the_state_after_some_entry
                 an_installed_snapshot_is_durable_on_return
                 reset_is_durable_on_return
+                a_durable_state_keeps_its_promise
+                a_snapshot_keeps_its_contents
+                an_installation_leaves_the_snapshot_alone
                 earlier_revisions_read_as_they_were
                 two_directories_are_independent
                 random_histories_match_the_model
                 sizes_up_to_the_limits_are_stored
+                a_checkpoint_keeps_its_contents
                 concurrent_calls_match_the_model
             }
             crash_laws {
@@ -135,6 +140,7 @@ macro_rules! __state_machine_laws {
                 kill_nine_leaves_one_moment
                 copies_of_a_stopped_process_hold_one_moment
                 crash_images_hold_one_moment
+                a_crash_in_an_installation_leaves_one_state
                 power_cut_leaves_one_moment
                 what_open_shows_is_durable
                 a_torn_tail_is_cut
@@ -184,6 +190,12 @@ impl<B: StateMachineBuilder> Suite<B> for StateMachineTestSuite {
         "sizes_up_to_the_limits_are_stored",
         "what_open_shows_is_durable",
         "a_torn_tail_is_cut",
+        "a_cancelled_snapshot_changes_nothing",
+        "a_snapshot_keeps_its_contents",
+        "a_checkpoint_keeps_its_contents",
+        "an_installation_leaves_the_snapshot_alone",
+        "a_durable_state_keeps_its_promise",
+        "a_crash_in_an_installation_leaves_one_state",
     ];
 
     fn laws() -> Vec<Law<B>> {

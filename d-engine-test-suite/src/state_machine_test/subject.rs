@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use d_engine_core::{Entry, EntryKind, Error, LogId, Membership, SnapshotMetadata, StateMachine, StoreLimits};
+use d_engine_core::{Entry, EntryKind, Error, LogId, StateMachine, StoreLimits};
 use tempfile::TempDir;
 
 use super::StateMachineBuilder;
-use super::snapshots::files;
+use super::snapshots::Snapshot;
 use crate::crash::redirect::BuilderIn;
 use crate::crash::subject::{Overlapping, Style, Subject, Unreadable};
 use crate::entries;
@@ -36,6 +36,8 @@ pub(crate) enum MachineCall {
     Reinstall,
     /// The same with the optional methods, followed by a flush.
     Reload,
+    /// Takes a snapshot, applies and flushes these indexes of one term, and installs the snapshot.
+    Revert(Vec<u64>, u64),
 }
 
 impl Show for MachineCall {
@@ -46,6 +48,7 @@ impl Show for MachineCall {
             Self::Reset => "reset()".into(),
             Self::Reinstall => "generate_snapshot_data(), reset() and apply_snapshot_from_file()".into(),
             Self::Reload => "SnapshotView::write(), reset(), reload_snapshot() and flush()".into(),
+            Self::Revert(..) => "generate_snapshot_data(), apply(), flush() and apply_snapshot_from_file()".into(),
         }
     }
 }
@@ -56,29 +59,44 @@ impl<B: StateMachineBuilder> Machine<'_, B> {
     }
 
     async fn reinstall(&self, machine: &dyn StateMachine, reloads: bool) -> Result<(), Error> {
-        let dir = TempDir::new()?;
-        let label = machine.last_applied();
-        let view = if reloads { machine.begin_snapshot()? } else { None };
-        let written = match view {
-            Some(view) => view.write(dir.path()),
-            None => machine.generate_snapshot_data(dir.path().to_owned(), label).await,
+        let Some(Snapshot { metadata, path, dir: _dir }) = snapshot(machine, reloads).await? else {
+            return machine.flush();
         };
-        let checksum = match written {
-            // Not every machine makes snapshots.
-            Err(Error::Unsupported { .. }) => return machine.flush(),
-            made => made?,
-        };
-        let Some(path) = files(dir.path())?.pop() else { return machine.flush() };
-        let size = std::fs::metadata(&path)?.len();
         match machine.reset().await {
             Err(Error::Unsupported { .. }) => {}
             reset => reset?,
         }
-        let metadata = SnapshotMetadata::new(label, Membership::default(), checksum, size);
         if reloads {
             return machine.reload_snapshot(&metadata, path).await.and_then(|()| machine.flush());
         }
         machine.apply_snapshot_from_file(&metadata, path).await
+    }
+
+    async fn revert(&self, machine: &dyn StateMachine, entries: Vec<Entry>) -> Result<(), Error> {
+        let Some(snapshot) = snapshot(machine, false).await? else { return machine.flush() };
+        machine.apply(entries).await?;
+        machine.flush()?;
+        machine.apply_snapshot_from_file(&snapshot.metadata, snapshot.path.clone()).await
+    }
+}
+
+/// Returns `None` if the state machine makes no snapshots.
+async fn snapshot(machine: &dyn StateMachine, prefers_view: bool) -> Result<Option<Snapshot>, Error> {
+    let dir = TempDir::new()?;
+    let label = machine.last_applied();
+    let view = if prefers_view { machine.begin_snapshot()? } else { None };
+    let written = match view {
+        Some(view) => view.write_cancellable(dir.path(), &|| false),
+        None => machine.generate_snapshot_data(dir.path().to_owned(), label).await,
+    };
+    let checksum = match written {
+        Err(Error::Unsupported { .. }) => return Ok(None),
+        made => made?,
+    };
+    match Snapshot::of(dir, label, checksum)? {
+        // Such a state machine may link or copy the files, and the disk model knows only those that were received.
+        Some(made) if made.is_directory() || machine.has_durable_state() => made.received(&made.read()?).map(Some),
+        made => Ok(made),
     }
 }
 
@@ -124,6 +142,10 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
         self.0.survives_power_loss()
     }
 
+    fn has_durable_state(&self, store: &Self::Store) -> bool {
+        store.has_durable_state()
+    }
+
     fn tells_torn_tail_from_damage(&self) -> bool {
         self.0.tells_torn_tail_from_damage()
     }
@@ -166,6 +188,7 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
                 5 => return MachineCall::Flush,
                 _ => 2,
             },
+            Style::Install => return MachineCall::Revert(indexes(state.last.index, 2, random), term),
             Style::Unflushed => 2,
             Style::Growing | Style::Bulk => 1000,
             Style::Mixed => random.u64(1..6),
@@ -192,7 +215,7 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
     }
 
     fn is_atomic(&self, call: &MachineCall) -> bool {
-        !matches!(call, MachineCall::Reinstall | MachineCall::Reload)
+        !matches!(call, MachineCall::Reinstall | MachineCall::Reload | MachineCall::Revert(..))
     }
 
     fn is_durable(&self, call: &MachineCall) -> bool {
@@ -214,6 +237,9 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
                 };
                 indexes.iter().map(after).collect()
             }
+            MachineCall::Revert(indexes, term) => {
+                [self.effects(state, &MachineCall::Apply(indexes.clone(), *term)), vec![state.clone()]].concat()
+            }
             MachineCall::Flush => vec![state.clone()],
             MachineCall::Reset => vec![self.empty()],
             MachineCall::Reinstall | MachineCall::Reload => vec![self.empty(), state.clone()],
@@ -227,6 +253,7 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
             MachineCall::Reset => store.reset().await,
             MachineCall::Reinstall => self.reinstall(&**store, false).await,
             MachineCall::Reload => self.reinstall(&**store, true).await,
+            MachineCall::Revert(indexes, term) => self.revert(&**store, self.entries(&indexes, term)).await,
         }
     }
 

@@ -3,6 +3,7 @@
 //! A suite is its laws, its builder trait and its name, which [`Suite`] brings together.
 
 pub(crate) mod diagnosis;
+pub(crate) mod durable;
 pub(crate) mod law;
 mod macros;
 mod report;

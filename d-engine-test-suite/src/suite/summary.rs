@@ -39,6 +39,7 @@ const EVERYWHERE: &[(&str, &[&str])] = &[
     ("disk space", &["a_full_disk_", "_disk_use"]),
     ("snapshots", &["_snapshot_"]),
     ("checkpoints", &["a_checkpoint_"]),
+    ("durable state", &["a_durable_state_", "_in_an_installation_"]),
     ("digests", &["_digest"]),
     ("reopening", &["reopen", "_durable_on_return", "_stay_away"]),
 ];

@@ -25,15 +25,17 @@ async fn of_the_log_and_the_hard_state() {
 async fn of_a_key_value_store_and_its_views() {
     kv_laws::random_histories_match_the_model(&InDirectory::<Spies>::new()).await.unwrap();
     kv_laws::a_checkpoint_keeps_its_contents(&InDirectory::<Spies>::new()).await.unwrap();
-    assert_eq!([uncalled("kv_store.rs", "KvStore"), uncalled("kv_store.rs", "KvView")], ["has_durable_state", ""]);
+    kv_laws::a_durable_state_keeps_its_promise(&InDirectory::<Spies>::new()).await.unwrap();
+    assert_eq!([uncalled("kv_store.rs", "KvStore"), uncalled("kv_store.rs", "KvView")], ["", ""]);
 }
 
 #[tokio::test]
 async fn of_a_state_machine() {
     machine_laws::random_histories_match_the_model(&Spies).await.unwrap();
-    // The default `apply` calls the first. The next five are internal to the built-in store. A node calls the next two
+    machine_laws::a_checkpoint_keeps_its_contents(&Spies).await.unwrap();
+    // The default `apply` calls the first. The next four are internal to the built-in store. A node calls the next two
     // only if `last_applied` lags, and never the others.
-    let expected = "apply_chunk has_durable_state save_checkpoint recorded_cluster set_cluster app_runtime built_in update_last_applied persist_last_applied \
+    let expected = "apply_chunk recorded_cluster set_cluster app_runtime built_in update_last_applied persist_last_applied \
         is_empty snapshot_metadata entry_term update_last_snapshot_metadata persist_last_snapshot_metadata \
         save_hard_state flush_async";
     assert_eq!(uncalled("state_machine.rs", "StateMachine"), expected);
@@ -133,6 +135,7 @@ spy! { KvStore on MemKvStore {
     copies_short_values() -> bool;
     get_many(keys: &[Bytes]) -> Result<Vec<Option<Bytes>>>;
     store_metrics() -> Vec<StoreMetric>;
+    has_durable_state() -> bool;
     checkpoints() -> Option<&dyn Checkpoints>;
     memory_bytes() -> Option<u64>;
     reclaim_space(live_bytes: u64, is_cancelled: &dyn Fn() -> bool) -> Result<()>;
@@ -153,6 +156,8 @@ spy! { StateMachine on KvStateMachine {
     start() -> Result<()>;
     stop() -> Result<()>;
     flush() -> Result<()>;
+    has_durable_state() -> bool;
+    save_checkpoint(dir: &Path) -> Result<SnapshotChecksum>;
     read_at(query: Bytes) -> Result<(Bytes, LogId)>;
     get(key: &[u8]) -> Result<Option<Vec<u8>>>;
     get_bytes(key: &[u8]) -> Result<Option<Bytes>>;

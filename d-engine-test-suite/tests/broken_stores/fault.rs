@@ -87,6 +87,15 @@ faults! {
     HugeRecordIsNotSynced
     HugeBatchIsWrittenInHalves
     ReadersSeeHalfAHugeBatch
+    PromiseIsWithdrawn
+    SnapshotLinksALiveFile
+    CheckpointLinksALiveFile
+    SnapshotHasASymbolicLink
+    ChecksumOmitsAFile
+    InstallEmptiesTheStateFirst
+    InstallMovesAFile
+    InstalledFileIsWritten
+    CancelledSnapshotSucceeds
 }
 
 thread_local! {

@@ -5,6 +5,7 @@
 
 mod combined;
 mod digests;
+mod durable_machine;
 mod every_method;
 mod external;
 mod fault;
@@ -103,7 +104,7 @@ fn tell(fault: Fault, law: &str, said: &str) {
 
 /// A fault that takes another process to be found is found by its law.
 macro_rules! found_in_a_crash {
-    ($($test:ident: $fault:ident, $module:ident, $laws:ident::$law:ident;)*) => {
+    ($($test:ident: $fault:ident, $module:path, $laws:ident::$law:ident;)*) => {
         $(
             #[test]
             fn $test() {
@@ -118,6 +119,7 @@ macro_rules! found_in_a_crash {
         )*
     };
 }
+use found_in_a_crash;
 
 mod faults_of_crashes {
     use super::*;
@@ -171,6 +173,7 @@ macro_rules! found_by_one_law {
         )*
     };
 }
+use found_by_one_law;
 
 mod faults_of_one_law {
     use super::*;

@@ -106,6 +106,10 @@ fn decode(record: &[u8]) -> Result<Vec<WriteOp>> {
 }
 
 impl KvStore for ToyKv {
+    fn has_durable_state(&self) -> bool {
+        true
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         Ok(self.state().map.get(key).cloned())
     }

@@ -216,7 +216,8 @@ impl StateMachine for ToyMachine {
         self.store.replace_all(&mut pairs.into_iter().map(Ok))?;
         *last = metadata.last_included;
         drop(last);
-        self.flush()
+        // Syncing the file would make its name durable too.
+        if is(Fault::NewNameIsNotSynced) { Ok(()) } else { self.flush() }
     }
 
     fn flush(&self) -> Result<(), Error> {

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use d_engine_core::platform::{FileExt, os_string};
 
 use super::syscalls::{Call, bytes, descriptor};
+use crate::crash::files::RECEIVED;
 
 /// The number of a file or directory. The store's directory is the first.
 type Id = usize;
@@ -116,6 +117,7 @@ impl DiskModel {
             "dup" | "dup2" | "dup3" | "fcntl" => self.duplicate(call),
             "read" | "readv" | "lseek" => self.move_on(call),
             "write" | "writev" | "pwrite64" | "pwritev" | "pwritev2" => self.write(call)?,
+            "copy_file_range" | "sendfile" => self.copy(call)?,
             "ftruncate" | "truncate" | "fallocate" => self.resize(call),
             "fsync" | "fdatasync" => self.sync_one(call),
             "sync" | "syncfs" => (0..self.nodes.len()).for_each(|id| self.settle(id, call.began)),
@@ -136,7 +138,8 @@ impl DiskModel {
         let inside = call.arguments.iter().find_map(|argument| self.file(argument));
         let writes = call.name != "mmap" || {
             let has = |flag| call.arguments.iter().any(|argument| argument.contains(flag));
-            has("PROT_WRITE") && has("MAP_SHARED")
+            // SQLite maps the index of its WAL, which it rebuilds after a crash.
+            has("PROT_WRITE") && has("MAP_SHARED") && !has("-shm>")
         };
         let Some(id) = inside.filter(|_| writes) else { return Ok(()) };
         Err(NotTraced(format!("the store writes to {} using {}", self.nodes[id].path.display(), call.name)))
@@ -172,7 +175,11 @@ impl DiskModel {
     }
 
     fn position(&mut self, call: &Call<'_>) -> Option<&mut Position> {
-        let (number, _) = descriptor(call.arguments.first()?)?;
+        self.position_of(call.arguments.first()?)
+    }
+
+    fn position_of(&mut self, argument: &str) -> Option<&mut Position> {
+        let (number, _) = descriptor(argument)?;
         self.positions.get_mut(*self.descriptors.get(&number)?)
     }
 
@@ -206,6 +213,31 @@ impl DiskModel {
             self.settle(id, call.ended + 1);
         }
         Ok(())
+    }
+
+    /// Follows a copy between the current positions of two files, as `std::fs::copy` makes it.
+    fn copy(&mut self, call: &Call<'_>) -> std::result::Result<(), NotTraced> {
+        let ([from, "NULL", to, "NULL", _, _] | [to, from, "NULL", _]) = call.arguments[..] else {
+            return self.expect_elsewhere(call);
+        };
+        let len = call.result as u64;
+        let starts = [from, to].map(|file| {
+            let position = self.position_of(file)?;
+            position.at += len;
+            Some(position.at - len)
+        });
+        let Some(id) = self.file(to) else { return Ok(()) };
+        if let [Some(start), Some(at)] = starts
+            && let Some(Content::File(source)) = self.file(from).map(|source| self.now(source, usize::MAX))
+            && let Some(data) = source.get(start as usize..(start + len) as usize)
+        {
+            self.change(call, id, Change::Write { at, data: data.to_vec() });
+            if self.position_of(to).is_some_and(|position| position.syncs) {
+                self.settle(id, call.ended + 1);
+            }
+            return Ok(());
+        }
+        self.expect_elsewhere(call)
     }
 
     fn resize(&mut self, call: &Call<'_>) {
@@ -298,6 +330,10 @@ impl DiskModel {
     }
 
     fn change(&mut self, call: &Call<'_>, id: Id, change: Change) {
+        // A node syncs a snapshot before it installs it.
+        if is_received(self.nodes[id].path.as_os_str()) || change.names().iter().any(|name| is_received(name)) {
+            return change.apply(&mut self.nodes[id].synced);
+        }
         let what = match &change {
             Change::Write { at, data } => format!("{} of {} bytes at offset {at}", call.name, data.len()),
             Change::Length { bytes, .. } => format!("{} to {bytes} bytes", call.name),
@@ -333,6 +369,9 @@ impl DiskModel {
     fn inside(&self, path: &Path) -> Option<PathBuf> {
         let resolved = self.through_descriptor(path);
         let path = resolved.as_deref().unwrap_or(path);
+        if let Some(start) = path.iter().position(is_received) {
+            return Some(path.iter().skip(start).collect());
+        }
         let names = [Some(&self.root), self.link.as_ref()];
         names.into_iter().flatten().find_map(|name| path.strip_prefix(name).ok()).map(Path::to_owned)
     }
@@ -406,10 +445,16 @@ impl DiskModel {
             Content::Directory(_) if depth > 30 => Err(Error::other("directories are nested too deeply")),
             Content::Directory(names) => {
                 fs::create_dir_all(place)?;
-                names.iter().try_for_each(|(name, id)| self.leave_one(*id, &place.join(name), survivors, depth + 1))
+                let mut names = names.iter().filter(|(name, _)| !is_received(name));
+                names.try_for_each(|(name, id)| self.leave_one(*id, &place.join(name), survivors, depth + 1))
             }
         }
     }
+}
+
+/// The model keeps a received snapshot as a subdirectory, which crash images leave out.
+fn is_received(name: &OsStr) -> bool {
+    name.as_encoded_bytes().starts_with(RECEIVED.as_bytes())
 }
 
 fn write_sparsely(place: &Path, bytes: &[u8]) -> Result<()> {
@@ -528,6 +573,36 @@ mod tests {
                 assert_eq!(after(&trace), [expected.clone(), expected.clone()], "{trace}");
             }
         }
+    }
+
+    #[test]
+    fn a_link_to_a_received_file_has_its_contents_and_a_copy_needs_a_sync() {
+        let trace = r#"1  mkdir("/t/R", 0700) = 0
+1  openat(AT_FDCWD</>, "/t/R/a", O_RDWR|O_CREAT, 0666) = 3</t/R/a>
+1  write(3</t/R/a>, "data", 4) = 4
+1  link("/t/R/a", "/d/link") = 0
+1  openat(AT_FDCWD</>, "/t/R/a", O_RDONLY) = 3</t/R/a>
+1  openat(AT_FDCWD</>, "/d/copy", O_RDWR|O_CREAT, 0666) = 4</d/copy>
+1  copy_file_range(3</t/R/a>, NULL, 4</d/copy>, NULL, 2, 0) = 2
+1  sendfile(4</d/copy>, 3</t/R/a>, NULL, 9) = 2
+1  fsync(5</d>) = 0
+"#;
+        let [power, kill] = after(&trace.replace("/R", &format!("/{RECEIVED}1")));
+        assert_eq!(power, files(&[("copy", ""), ("link", "data")]));
+        assert_eq!(kill, files(&[("copy", "data"), ("link", "data")]));
+    }
+
+    #[test]
+    fn a_mapped_file_ends_the_trace_unless_it_is_the_index_of_a_wal() {
+        let is_traced = |name: &str| {
+            let trace = format!(
+                r#"1  openat(AT_FDCWD</>, "/d/{name}", O_RDWR|O_CREAT, 0666) = 3</d/{name}>
+1  mmap(NULL, 32768, PROT_READ|PROT_WRITE, MAP_SHARED, 3</d/{name}>, 0) = 0x7f00"#
+            );
+            let mut disk = DiskModel::new(Path::new("/d"));
+            trace::lines(&trace).iter().all(|line| disk.note(&trace::call(line).unwrap()).is_ok())
+        };
+        assert_eq!(["db", "db-shm"].map(is_traced), [false, true]);
     }
 
     #[test]

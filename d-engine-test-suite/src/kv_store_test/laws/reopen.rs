@@ -10,6 +10,7 @@ use crate::crash::redirect::BuilderIn;
 use crate::kv_store_test::subject::Kv;
 use crate::model::data::MANY;
 use crate::model::{Checked, is_quick};
+use crate::suite::durable;
 use crate::suite::law::{LawResult, Why, held, not_checked};
 
 const VOLATILE: &str = "the store is volatile";
@@ -38,6 +39,25 @@ pub async fn flushed_writes_survive_a_reopen<B: KvStoreBuilder>(builder: &B) -> 
         store = reopen(builder, why, store).await?;
         expect_content(&*store, why, "after flushing and reopening the store", &content)?;
     }
+    held()
+}
+
+/// A store whose `has_durable_state` is true keeps saying so, and is exempt from no law of durability.
+pub async fn a_durable_state_keeps_its_promise<B: KvStoreBuilder>(builder: &B) -> LawResult {
+    let why = durable::WHY;
+    let mut store = fresh(builder, why).await?;
+    if !store.has_durable_state() {
+        return not_checked(durable::NOT_DURABLE);
+    }
+    // A store with checkpoints makes the promise by default, and the node can rebuild it from one.
+    if store.checkpoints().is_none() {
+        durable::expect_no_exemption(store.is_volatile(), builder.survives_power_loss(), builder.known_failures())?;
+    }
+    why.ok("write()", store.write(puts(&numbered(10, "value"))))?;
+    why.ok("flush()", store.flush())?;
+    why.equal("after a flush, has_durable_state()", store.has_durable_state(), true)?;
+    store = reopen(builder, why, store).await?;
+    why.equal("after a reopen, has_durable_state()", store.has_durable_state(), true)?;
     held()
 }
 

@@ -26,6 +26,9 @@ crash_laws! { StateMachineBuilder:
     /// Every state that a crash can leave on a simulated disk is the state as of some entry.
     crash_images_hold_one_moment = images of Machine,
         "a device may persist unsynced writes in any order";
+    /// If the state is durable, a crash during the installation of a snapshot leaves the old state or the new one.
+    a_crash_in_an_installation_leaves_one_state = installation of Machine,
+        "the node keeps no copy of a durable state, so it cannot rebuild one that was partly replaced";
     /// After power loss, the state is the one as of some entry, and is no older than the last flush, snapshot install or reset.
     power_cut_leaves_one_moment = power_cut of Machine,
         "the log is purged after a flush or a snapshot installation, so lost data cannot be recovered \

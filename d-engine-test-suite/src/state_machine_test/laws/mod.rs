@@ -9,6 +9,7 @@ mod large_chunks;
 mod model;
 mod readers;
 mod reopen;
+mod shared_files;
 mod snapshot;
 
 use std::ops::RangeInclusive;
@@ -25,6 +26,7 @@ pub use large_chunks::*;
 pub use model::*;
 pub use readers::*;
 pub use reopen::*;
+pub use shared_files::*;
 pub use snapshot::*;
 
 use super::StateMachineBuilder;

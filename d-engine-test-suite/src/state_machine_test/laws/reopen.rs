@@ -8,6 +8,7 @@ use crate::crash::location::independent;
 use crate::crash::redirect::BuilderIn;
 use crate::state_machine_test::snapshots::{install, take};
 use crate::state_machine_test::subject::Machine;
+use crate::suite::durable;
 use crate::suite::law::{LawResult, Why, held, not_checked};
 
 const VOLATILE: &str = "the state machine is volatile";
@@ -34,6 +35,25 @@ pub async fn flushed_state_survives_a_reopen<B: StateMachineBuilder>(builder: &B
     why.ok("flush_async()", machine.flush_async().await)?;
     machine = reopen(builder, why, machine).await?;
     then.expect(builder, why, &*machine, "after calling flush_async() and reopening the state machine")?;
+    held()
+}
+
+/// A state machine whose `has_durable_state` is true keeps saying so, and is exempt from no law of durability.
+pub async fn a_durable_state_keeps_its_promise<B: StateMachineBuilder>(builder: &B) -> LawResult {
+    let why = durable::WHY;
+    let mut machine = fresh(builder, why).await?;
+    if !machine.has_durable_state() {
+        return not_checked(durable::NOT_DURABLE);
+    }
+    // The built-in state machine only repeats the promise of its store, which has this law too.
+    if machine.built_in().is_none() {
+        durable::expect_no_exemption(builder.is_volatile(), builder.survives_power_loss(), builder.known_failures())?;
+    }
+    apply(builder, why, &*machine, 1..=10).await?;
+    why.ok("flush()", machine.flush())?;
+    why.equal("after a flush, has_durable_state()", machine.has_durable_state(), true)?;
+    machine = reopen(builder, why, machine).await?;
+    why.equal("after a reopen, has_durable_state()", machine.has_durable_state(), true)?;
     held()
 }
 

@@ -1,12 +1,12 @@
-//! Laws of snapshots. A snapshot is one file in the directory that it is written into.
+//! Laws of snapshots. A snapshot is one file or a directory.
 
+use std::cell::Cell;
 use std::path::Path;
 
-use d_engine_core::{Error, LogId, SnapshotChecksum, SnapshotMetadata, StateMachine};
-use tempfile::TempDir;
+use d_engine_core::{LogId, SnapshotChecksum, SnapshotMetadata, StateMachine};
 
 use super::{Contents, StateMachineBuilder, TERM, apply, emptied, expect_state, fresh, overwrites, up_to};
-use crate::state_machine_test::snapshots::{collect, install, take};
+use crate::state_machine_test::snapshots::{Files, collect, install, take, temporary};
 use crate::suite::law::{LawResult, Violation, Why, held, not_checked};
 
 pub(super) const NO_SNAPSHOTS: &str = "the state machine does not support snapshots";
@@ -59,7 +59,7 @@ pub async fn a_snapshot_is_refused_under_another_label<B: StateMachineBuilder>(b
     if take(why, &*machine).await?.is_none() {
         return not_checked(NO_SNAPSHOTS);
     }
-    let dir = why.ok("creating a temporary directory", TempDir::new().map_err(Error::from))?;
+    let dir = temporary(why)?;
     for label in [LogId::new(TERM, 4), LogId::new(TERM, 6), LogId::new(TERM + 1, 5), LogId::default()] {
         let result = machine.generate_snapshot_data(dir.path().to_path_buf(), label).await;
         why.refused(
@@ -72,7 +72,8 @@ pub async fn a_snapshot_is_refused_under_another_label<B: StateMachineBuilder>(b
     held()
 }
 
-/// A snapshot with a changed byte, a wrong length or a wrong checksum is refused, and the old state is kept.
+/// A snapshot with a changed byte, a wrong length or a wrong checksum is refused, and the old state is kept. In a directory, only
+/// the names and sizes of the files are damaged, because the node verifies their contents.
 pub async fn a_damaged_snapshot_leaves_the_old_state<B: StateMachineBuilder>(builder: &B) -> LawResult {
     let why = Why("a snapshot can be corrupted in transit, and installing only part of it would leave the replica \
         in an inconsistent state");
@@ -84,30 +85,49 @@ pub async fn a_damaged_snapshot_leaves_the_old_state<B: StateMachineBuilder>(bui
     let machine = emptied(builder, why, machine).await?;
     apply(builder, why, &*machine, 1..=4).await?;
 
-    let good = why.ok("reading the snapshot", std::fs::read(&snapshot.path).map_err(Error::from))?;
-    let mut damaged: Vec<(String, Vec<u8>)> = Vec::new();
-    let step = (good.len() / 100).max(1);
-    for at in (0..good.len()).step_by(step).chain(good.len().checked_sub(1)) {
-        let mut bad = good.clone();
-        bad[at] ^= 0x10;
-        damaged.push((format!("byte {at} changed"), bad));
-        damaged.push((format!("its file truncated to {at} bytes"), good[..at].to_vec()));
+    let good = why.ok("reading the snapshot", snapshot.read())?;
+    for (what, files) in damages(&good, snapshot.is_directory()) {
+        let damaged = why.ok("writing a corrupt snapshot", snapshot.received(&files))?;
+        expect_refused(builder, why, &*machine, &damaged.metadata, &damaged.path, &what).await?;
     }
-    damaged.push(("an extra byte".to_owned(), [&good[..], b"x"].concat()));
-    for (what, bytes) in damaged {
-        why.ok("writing a corrupt snapshot", std::fs::write(&snapshot.path, bytes).map_err(Error::from))?;
-        expect_refused(builder, why, &*machine, &snapshot.metadata, &snapshot.path, &what).await?;
-    }
-    why.ok("restoring the original snapshot file", std::fs::write(&snapshot.path, &good).map_err(Error::from))?;
     let SnapshotMetadata { last_included, membership, checksum, size, .. } = snapshot.metadata.clone();
     let other = SnapshotMetadata::new(last_included, membership.clone(), SnapshotChecksum::new([7; 32]), size);
     expect_refused(builder, why, &*machine, &other, &snapshot.path, "an incorrect checksum in its metadata").await?;
-    let other = SnapshotMetadata::new(last_included, membership, checksum, size + 1);
-    expect_refused(builder, why, &*machine, &other, &snapshot.path, "an incorrect length in its metadata").await?;
+    if !snapshot.is_directory() {
+        let other = SnapshotMetadata::new(last_included, membership, checksum, size + 1);
+        expect_refused(builder, why, &*machine, &other, &snapshot.path, "an incorrect length in its metadata").await?;
+    }
 
     install(why, &*machine, &snapshot).await?;
     expect_state(builder, why, &*machine, "after installing the intact snapshot", &up_to(30), 31)?;
     held()
+}
+
+/// Returns descriptions of single faults, and the files with each.
+fn damages(good: &Files, is_directory: bool) -> Vec<(String, Files)> {
+    let mut damaged = Vec::new();
+    for (name, bytes) in good {
+        let mut add = |what: &str, bad: Option<Vec<u8>>| {
+            let mut files = good.clone();
+            files.remove(name);
+            files.extend(bad.map(|bad| (name.clone(), bad)));
+            damaged.push((format!("its file {} {what}", name.display()), files));
+        };
+        let step = if is_directory { bytes.len() } else { bytes.len() / 100 };
+        for at in (0..bytes.len()).step_by(step.max(1)).chain(bytes.len().checked_sub(1)) {
+            if !is_directory {
+                let mut bad = bytes.clone();
+                bad[at] ^= 0x10;
+                add(&format!("changed at byte {at}"), Some(bad));
+            }
+            add(&format!("truncated to {at} bytes"), Some(bytes[..at].to_vec()));
+        }
+        add("extended by a byte", Some([&bytes[..], b"x"].concat()));
+        if is_directory {
+            add("missing", None);
+        }
+    }
+    damaged
 }
 
 async fn expect_refused<B: StateMachineBuilder>(
@@ -141,7 +161,7 @@ pub async fn a_view_holds_its_moment<B: StateMachineBuilder>(builder: &B) -> Law
     let now = Contents::of(builder, why, &*machine, 250)?;
     let label = view.last_applied();
     why.equal("the log id of a view taken after 200 commands", label, LogId::new(TERM, 200))?;
-    let dir = why.ok("creating a temporary directory", TempDir::new().map_err(Error::from))?;
+    let dir = temporary(why)?;
     let checksum = why.ok("writing a snapshot from the view", view.write(dir.path()))?;
     let snapshot = collect(why, dir, label, checksum)?;
     now.expect(builder, why, &*machine, "outside the view")?;
@@ -153,4 +173,30 @@ pub async fn a_view_holds_its_moment<B: StateMachineBuilder>(builder: &B) -> Law
     install(why, &*machine, &snapshot).await?;
     then.expect(builder, why, &*machine, "after installing a snapshot of the view taken after 200 commands")?;
     held()
+}
+
+/// Once `is_cancelled` has returned true, `write_cancellable` fails. The state and the next snapshot are unaffected.
+pub async fn a_cancelled_snapshot_changes_nothing<B: StateMachineBuilder>(builder: &B) -> LawResult {
+    let why = Why("a shutdown waits for a cancelled snapshot, and the node takes a successful one for complete");
+    let machine = fresh(builder, why).await?;
+    apply(builder, why, &*machine, 1..=200).await?;
+    let mut was_cancelled = false;
+    for (next, calls_allowed) in (201..).zip([0, 1, 7, usize::MAX]) {
+        let Some(view) = why.ok("begin_snapshot()", machine.begin_snapshot())? else {
+            return not_checked("the state machine does not support views");
+        };
+        let dir = temporary(why)?;
+        let calls = Cell::new(0);
+        let written = view.write_cancellable(dir.path(), &|| calls.replace(calls.get() + 1) >= calls_allowed);
+        if calls.get() > calls_allowed {
+            was_cancelled = true;
+            why.refused("write_cancellable(), once is_cancelled() is true,", written, "an error", |_| true)?;
+        } else {
+            let checksum = why.ok("write_cancellable() without a cancellation", written)?;
+            install(why, &*machine, &collect(why, dir, machine.last_applied(), checksum)?).await?;
+        }
+        apply(builder, why, &*machine, next..=next).await?;
+        expect_state(builder, why, &*machine, "after write_cancellable() and another entry", &up_to(next), next)?;
+    }
+    if was_cancelled { held() } else { not_checked("the view did not call is_cancelled() for a state of 200 items") }
 }

@@ -1,18 +1,16 @@
 //! The steps of a state machine's histories.
 
-use std::fs;
 use std::time::{Duration, UNIX_EPOCH};
 
 use async_trait::async_trait;
 use d_engine_core::{Entry, Error, SnapshotChecksum, StateMachine};
 use fastrand::Rng;
-use tempfile::TempDir;
 
 use super::{ENTRIES, Machine, Reference, Script, digest, optional};
 use crate::model::data::one_of;
 use crate::model::histories::{self, Model, Step};
 use crate::model::{Checked, Checking, Place};
-use crate::state_machine_test::snapshots::{Snapshot, collect, install, take};
+use crate::state_machine_test::snapshots::{Files, Snapshot, collect, install, take, temporary};
 use crate::suite::law::{Why, unwinding};
 
 const WHY: Why =
@@ -196,7 +194,7 @@ impl Run<'_> {
         self.calls.push("read both views".into());
         WHY.equal("the digest of the view", digest(WHY, digest_view)?, self.reference.states[position].digest)?;
         let Some(view) = view else { return Ok(()) };
-        let (label, dir) = (self.reference.script.id_at(position), temporary()?);
+        let (label, dir) = (self.reference.script.id_at(position), temporary(WHY)?);
         WHY.equal("SnapshotView::last_applied()", view.last_applied(), label)?;
         let checksum = WHY.ok("SnapshotView::write()", view.write(dir.path()))?;
         self.snapshot = Some((position, collect(WHY, dir, label, checksum)?));
@@ -207,15 +205,19 @@ impl Run<'_> {
     async fn install(&mut self, machine: &dyn StateMachine, random: &mut Rng) -> Checked {
         let own = self.snapshot.as_ref().filter(|_| random.bool()).map(|(position, snapshot)| (position, snapshot));
         let Some((&position, snapshot)) = own.or(random.choice(&self.reference.snapshots)) else { return Ok(()) };
-        let mut bytes = WHY.ok("reading a snapshot", fs::read(&snapshot.path).map_err(Error::from))?;
-        let (is_corrupt, is_durable) = (random.u8(..4) == 0 && !bytes.is_empty(), random.u8(..3) > 0);
-        if is_corrupt {
+        let mut files = WHY.ok("reading a snapshot", snapshot.read())?;
+        let largest = files.values_mut().max_by_key(|bytes| bytes.len());
+        let corrupted = largest.filter(|bytes| random.u8(..4) == 0 && !bytes.is_empty());
+        let is_corrupt = corrupted.is_some();
+        let is_durable = random.u8(..3) > 0;
+        if let Some(bytes) = corrupted {
             let at = random.usize(..bytes.len());
-            bytes[at] ^= 1;
+            // The checksum of a directory need not cover the contents.
+            if snapshot.is_directory() { bytes.truncate(at) } else { bytes[at] ^= 1 }
         }
-        let (dir, metadata) = (temporary()?, &snapshot.metadata);
-        let path = dir.path().join(snapshot.path.file_name().unwrap_or_default());
-        WHY.ok("copying a snapshot", fs::write(&path, bytes).map_err(Error::from))?;
+        let copy = WHY.ok("copying a snapshot", snapshot.received(&files))?;
+        let metadata = &copy.metadata;
+        let path = copy.path.clone();
         let method = if is_durable { "apply_snapshot_from_file" } else { "reload_snapshot" };
         let doing = format!("{method}({}{})", metadata.last_included, if is_corrupt { ", corrupt" } else { "" });
         self.calls.push(doing.clone());
@@ -237,17 +239,17 @@ impl Run<'_> {
     /// Installs a snapshot that passes the first checks and fails later: its metadata is right, but the file is missing or incomplete.
     async fn install_malformed(&mut self, machine: &dyn StateMachine, random: &mut Rng) -> Checked {
         let Some((&position, snapshot)) = random.choice(&self.reference.snapshots) else { return Ok(()) };
-        let bytes = WHY.ok("reading a snapshot", fs::read(&snapshot.path).map_err(Error::from))?;
-        let (dir, mut metadata) = (temporary()?, snapshot.metadata.clone());
-        let path = dir.path().join(snapshot.path.file_name().unwrap_or_default());
-        if random.u8(..4) == 0 || SnapshotChecksum::of(&bytes) != metadata.checksum {
+        let (_, bytes) = WHY.ok("reading a snapshot", snapshot.read())?.pop_first().unwrap_or_default();
+        let Snapshot { mut metadata, path, dir: _dir } =
+            WHY.ok("creating a directory", snapshot.received(&Files::new()))?;
+        if random.u8(..4) == 0 || snapshot.is_directory() || SnapshotChecksum::of(&bytes) != metadata.checksum {
             self.calls.push("apply_snapshot_from_file(a missing file)".into());
             let installed = machine.apply_snapshot_from_file(&metadata, path).await;
             return WHY.refused("a missing snapshot", installed, "an error", |_| true);
         }
         let part = &bytes[..one_of(random, &[0, bytes.len() / 2, bytes.len().saturating_sub(1)])];
         (metadata.size, metadata.checksum) = (part.len() as u64, SnapshotChecksum::of(part));
-        WHY.ok("copying a snapshot", fs::write(&path, part).map_err(Error::from))?;
+        WHY.ok("copying a snapshot", std::fs::write(&path, part).map_err(Error::from))?;
         let label = metadata.last_included;
         self.calls.push(format!("apply_snapshot_from_file({label}, truncated before its checksum was computed)"));
         let installed = unwinding(machine.apply_snapshot_from_file(&metadata, path)).await;
@@ -276,8 +278,4 @@ impl Run<'_> {
         self.recoverable = vec![self.position];
         Ok(())
     }
-}
-
-fn temporary() -> Checked<TempDir> {
-    WHY.ok("creating a temporary directory", TempDir::new().map_err(Error::from))
 }

@@ -20,9 +20,10 @@ pub(super) fn properties(why: Why, machine: &dyn StateMachine) -> Checked<String
     let name = machine.machine_name().unwrap_or("none");
     why.holds("machine_name() has 1 to 64 bytes", (1..=64).contains(&name.len()), format!("{} bytes", name.len()))?;
     Ok(format!(
-        "name: {name}, running: {}, never waits: {}, wrapper: {}, access control: {}, longest key: {}",
+        "name: {name}, running: {}, never waits: {}, durable: {}, wrapper: {}, access control: {}, longest key: {}",
         machine.is_running(),
         machine.never_waits(),
+        machine.has_durable_state(),
         machine.wrapped().is_some(),
         machine.access_control().is_some(),
         machine.store_limits().key_bytes(),

@@ -47,7 +47,8 @@ async fn read_views_during_apply(machine: Machine, reference: &Reference) -> Che
         blocking(move || {
             let Some(view) = view else { return Ok(None) };
             let dir = WHY.ok("creating a temporary directory", TempDir::new().map_err(Error::from))?;
-            let checksum = WHY.ok("SnapshotView::write()", view.write(dir.path()))?;
+            let checksum =
+                WHY.ok("SnapshotView::write_cancellable()", view.write_cancellable(dir.path(), &|| false))?;
             collect(WHY, dir, label, checksum).map(Some)
         }),
     );
