@@ -4,31 +4,32 @@
 //! name cannot be incremented, and reads the total of all counters.
 
 pub mod cluster;
+mod view;
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::ops::Bound;
 use std::path::PathBuf;
-use std::sync::{PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 
 use d_engine::state_machine::{
     ApplyResult, Bytes, ChecksumWriter, Entry, Error, LogId, Reader, Result, SnapshotChecksum, SnapshotMetadata,
-    StateMachine, async_trait,
+    SnapshotView, StateMachine, async_trait,
 };
-use d_engine::storage::{Direction, KeyRange, KvStore, Scrubber, WriteBatch};
-use d_engine_types::snapshot::{SnapshotHeader, SnapshotReader, SnapshotWriter};
+use d_engine::storage::{KvStore, Scrubber, WriteBatch};
+use d_engine_types::snapshot::SnapshotReader;
+
+use view::Views;
 
 /// The key of the [`Progress`]. The key of a counter is [`COUNTER`], followed by its name.
 const PROGRESS: &[u8] = b"progress";
 const COUNTER: &[u8] = b"counter/";
 const NAME_BYTES_MAX: usize = 256;
-/// The number of pairs that a snapshot holds in memory at once.
-const PAGE: usize = 1024;
 
 /// The counters, in a database with atomic batches.
 pub struct Counters<S> {
-    store: S,
+    store: Arc<S>,
+    views: Views,
     /// A copy of the stored progress. It is locked during a write, so that a query sees both at the same entry.
     progress: RwLock<Progress>,
 }
@@ -39,17 +40,23 @@ impl<S: KvStore> Counters<S> {
     /// # Errors
     /// If the store cannot be read.
     pub fn new(store: S) -> Result<Self> {
-        Ok(Self { progress: RwLock::new(Progress::load(&store)?), store })
+        Ok(Self { progress: RwLock::new(Progress::load(&store)?), store: Arc::new(store), views: Views::default() })
     }
 
     fn count(&self, name: &[u8]) -> Result<u64> {
         self.store.get(&key(name))?.map_or(Ok(0), |stored| number(&stored))
     }
 
+    fn view(&self) -> Box<dyn SnapshotView> {
+        let progress = self.progress.read().unwrap_or_else(PoisonError::into_inner);
+        self.views.open(self.store.clone(), progress.applied)
+    }
+
     fn replace(&self, pairs: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
         let mut progress = self.progress.write().unwrap_or_else(PoisonError::into_inner);
+        self.views.before_replace()?;
         self.store.replace_all(pairs)?;
-        *progress = Progress::load(&self.store)?;
+        *progress = Progress::load(&*self.store)?;
         Ok(())
     }
 }
@@ -89,7 +96,11 @@ impl<S: KvStore> StateMachine for Counters<S> {
         }
         // One batch, so that a crash cannot separate the effects from the applied index. The Raft log makes an fsync unnecessary.
         let mut batch = WriteBatch::new();
-        changed.into_iter().for_each(|(name, count)| batch.put(key(name), encode(&[count])));
+        for (name, count) in changed {
+            self.views.before_put(&key(name))?;
+            batch.put(key(name), encode(&[count]));
+        }
+        self.views.before_put(PROGRESS)?;
         batch.put(PROGRESS, encode(&[next.applied.term, next.applied.index, next.total]));
         self.store.write(batch)?;
         *progress = next;
@@ -110,25 +121,16 @@ impl<S: KvStore> StateMachine for Counters<S> {
         Ok(self.store.get(&key(name))?.map(Vec::from))
     }
 
+    fn begin_snapshot(&self) -> Result<Option<Box<dyn SnapshotView>>> {
+        Ok(Some(self.view()))
+    }
+
     async fn generate_snapshot_data(&self, dir: PathBuf, last_included: LogId) -> Result<SnapshotChecksum> {
-        let progress = self.progress.read().unwrap_or_else(PoisonError::into_inner);
-        if last_included != progress.applied {
-            return Err(Error::invalid(format!("the state is at entry {}, not {last_included}", progress.applied)));
+        let view = self.view();
+        if last_included != view.last_applied() {
+            return Err(Error::invalid(format!("the state is at entry {}, not {last_included}", view.last_applied())));
         }
-        let file = ChecksumWriter::new(File::create(dir.join("counters"))?);
-        let mut writer = SnapshotWriter::new(file, SnapshotHeader::new(last_included, 0))?;
-        let mut page = self.store.scan(KeyRange::ALL, PAGE, Direction::Forward)?;
-        while let Some((last, _)) = page.last() {
-            page.iter().try_for_each(|(key, value)| writer.push(key, value))?;
-            page = self.store.scan(
-                KeyRange { start: Bound::Excluded(last), ..KeyRange::ALL },
-                PAGE,
-                Direction::Forward,
-            )?;
-        }
-        let (file, checksum) = writer.finish()?.0.finish();
-        file.sync_all()?;
-        Ok(checksum)
+        view.write(&dir)
     }
 
     async fn apply_snapshot_from_file(&self, metadata: &SnapshotMetadata, path: PathBuf) -> Result<()> {
