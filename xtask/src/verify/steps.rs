@@ -494,6 +494,12 @@ pub(super) const STEPS: &[Step] = &[
         "whole nodes and the binary on RocksDB",
         Tests(concat!(rocksdb!(), "--test=it -- backends:: checkpoints:: config:: engines:: full_disks:: log:: missing_parts:: released_data:: reopening:: volumes::")),
     ),
+    on_rocksdb(
+        Rocksdb,
+        "rocksdb-documents",
+        "tests and laws of the example's document store",
+        Tests("--locked -p unify-features -p rocksdb-cluster"),
+    ),
     on_rocksdb(Rocksdb, "rocksdb-doctests", "doctests with the RocksDB feature", Tests(concat!(rocksdb!(), "--doc"))),
     on_rocksdb(
         Rocksdb,

@@ -1,0 +1,92 @@
+//! The encodings of commands and queries.
+
+use d_engine::state_machine::{Bytes, Error, Result};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+const NAME_BYTES_MAX: usize = 256;
+
+/// The first line of a command. A document follows it; without one, the command is a deletion.
+///
+/// The response is `created`, `replaced`, `deleted` or `absent`. A retry changes nothing. It gets the same response, or `superseded` if
+/// the client has sent a later command.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Header {
+    /// The name of the caller, which sends one command at a time.
+    pub client: String,
+    /// Increases with each of the client's commands, and stays the same in a retry.
+    pub sequence: u64,
+    /// The ID of the document.
+    pub id: String,
+}
+
+impl Header {
+    /// Encodes a command that stores a JSON object. The strings in its `tags` array are indexed.
+    pub fn put(&self, document: &str) -> Bytes {
+        [&to_json(self)[..], b"\n", document.as_bytes()].concat().into()
+    }
+
+    /// Encodes a command that deletes the document.
+    pub fn delete(&self) -> Bytes {
+        to_json(self).into()
+    }
+}
+
+/// A valid command.
+pub(crate) struct Write<'a> {
+    pub(crate) header: Header,
+    pub(crate) document: Option<&'a [u8]>,
+    pub(crate) tags: Vec<String>,
+}
+
+impl<'a> Write<'a> {
+    pub(crate) fn decode(command: &'a [u8]) -> Result<Self> {
+        let mut lines = command.splitn(2, |byte| *byte == b'\n');
+        let header: Header = from_json("header", lines.next().unwrap_or_default())?;
+        let document = lines.next();
+        let tags = document.map_or(Ok(Vec::new()), tags_of)?;
+        let is_valid = |name: &String| (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains('\0');
+        if !tags.iter().chain([&header.client, &header.id]).all(is_valid) {
+            return Err(Error::invalid(format!(
+                "a client, ID or tag must be 1 to {NAME_BYTES_MAX} bytes, without NUL"
+            )));
+        }
+        Ok(Self { header, document, tags })
+    }
+}
+
+pub(crate) fn tags_of(document: &[u8]) -> Result<Vec<String>> {
+    #[derive(Deserialize)]
+    struct Indexed {
+        #[serde(default)]
+        tags: Vec<String>,
+    }
+    if !str::from_utf8(document).is_ok_and(|text| text.trim_start().starts_with('{')) {
+        return Err(Error::invalid("a document must be a JSON object"));
+    }
+    Ok(from_json::<Indexed>("document", document)?.tags)
+}
+
+/// A query from another process, in JSON. Each calls the method of [`View`](crate::View) with that name.
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Query {
+    Get(String),
+    Find { tag: String, after: String, limit: usize },
+    Count,
+}
+
+impl Query {
+    pub(crate) fn decode(query: &[u8]) -> Result<Self> {
+        from_json("query", query)
+    }
+}
+
+pub(crate) fn to_json(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("strings and numbers can be encoded")
+}
+
+fn from_json<T: DeserializeOwned>(what: &str, json: &[u8]) -> Result<T> {
+    serde_json::from_slice(json).map_err(|error| Error::invalid(format!("malformed {what}: {error}")))
+}

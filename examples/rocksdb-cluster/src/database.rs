@@ -1,0 +1,144 @@
+//! One RocksDB database: its schema, options and errors.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use d_engine::state_machine::{Error, LogId, Reader, Result};
+use rocksdb::checkpoint::Checkpoint;
+use rocksdb::{
+    BlockBasedOptions, Cache, ColumnFamily, DB, DBCompressionType, FlushOptions, InfoLogger, LogLevel, Options,
+    WriteBatch,
+};
+
+/// Maps an ID to its document.
+pub(crate) const DOCUMENTS: &str = "documents";
+/// Has a [`tag_key`] for each tag of each document.
+pub(crate) const TAGS: &str = "tags";
+/// Maps a client to the sequence number and response of its last command.
+pub(crate) const CLIENTS: &str = "clients";
+/// Has the key [`PROGRESS`].
+const META: &str = "default";
+pub(crate) const FAMILIES: [&str; 4] = [META, DOCUMENTS, TAGS, CLIENTS];
+
+const PROGRESS: &str = "progress";
+const FORMAT_VERSION: u64 = 1;
+
+pub(crate) struct Database {
+    pub(crate) db: DB,
+    /// Declared after `db`, so that it is dropped once the database has closed.
+    removal: OnceLock<Removal>,
+}
+
+/// The last applied entry, and the number of documents as of it.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Progress {
+    pub(crate) applied: LogId,
+    pub(crate) documents: u64,
+}
+
+impl Database {
+    pub(crate) fn create(dir: &Path) -> Result<()> {
+        let mut options = options();
+        options.create_if_missing(true);
+        options.create_missing_column_families(true);
+        DB::open_cf(&options, dir, FAMILIES).map(drop).map_err(translate)
+    }
+
+    pub(crate) fn open(dir: &Path) -> Result<Self> {
+        let options = options();
+        let db = DB::open_cf_with_opts(&options, dir, FAMILIES.map(|name| (name, options.clone())));
+        Ok(Self { db: db.map_err(translate)?, removal: OnceLock::new() })
+    }
+
+    pub(crate) fn progress(&self) -> Result<Progress> {
+        let Some(stored) = self.get(META, PROGRESS)? else { return Ok(Progress::default()) };
+        let mut reader = Reader::new(&stored, PROGRESS);
+        match reader.u64()? {
+            FORMAT_VERSION => {
+                Ok(Progress { applied: LogId::new(reader.u64()?, reader.u64()?), documents: reader.u64()? })
+            }
+            version => Err(Error::unsupported(format!("version {version} of the document store"))),
+        }
+    }
+
+    pub(crate) fn get(&self, family: &str, key: &str) -> Result<Option<Vec<u8>>> {
+        self.db.get_cf(self.family(family), key).map_err(translate)
+    }
+
+    /// Writes the progress atomically with the data. The Raft log takes the place of RocksDB's write-ahead log.
+    pub(crate) fn write(&self, mut batch: WriteBatch, Progress { applied, documents }: Progress) -> Result<()> {
+        batch.put(PROGRESS, [FORMAT_VERSION, applied.term, applied.index, documents].map(u64::to_le_bytes).concat());
+        self.db.write_without_wal(batch).map_err(translate)
+    }
+
+    pub(crate) fn flush(&self) -> Result<()> {
+        // A flush can hang a database that is recovering from a full disk, whereas a write returns the error.
+        self.db.write_without_wal(WriteBatch::default()).map_err(translate)?;
+        self.db.flush_cfs_opt(&FAMILIES.map(|name| self.family(name)), &FlushOptions::default()).map_err(translate)
+    }
+
+    /// Creates `dir`, with hard links to the table files and copies of the small ones.
+    pub(crate) fn checkpoint(&self, dir: &Path) -> Result<()> {
+        self.flush()?;
+        Checkpoint::new(&self.db).and_then(|checkpoint| checkpoint.create_checkpoint(dir)).map_err(translate)
+    }
+
+    pub(crate) fn family(&self, name: &str) -> &ColumnFamily {
+        self.db.cf_handle(name).expect("every column family was opened")
+    }
+
+    pub(crate) fn remove_when_closed(&self) {
+        self.removal.get_or_init(|| Removal(self.db.path().into()));
+    }
+}
+
+struct Removal(PathBuf);
+
+impl Drop for Removal {
+    fn drop(&mut self) {
+        // The next start removes whatever is left.
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}
+
+pub(crate) fn tag_key(tag: &str, id: &str) -> String {
+    format!("{tag}\0{id}")
+}
+
+fn options() -> Options {
+    let mut options = Options::default();
+    // Without a write-ahead log, only this keeps the column families at the same entry after a crash.
+    options.set_atomic_flush(true);
+    // A checkpoint pauses writes while it flushes this buffer.
+    options.set_write_buffer_size(16 << 20);
+    options.set_compression_type(DBCompressionType::Lz4);
+    // Spreads the writeback of a table file, so that the log's fsyncs do not wait for all of it.
+    options.set_bytes_per_sync(1 << 20);
+    options.set_max_open_files(256);
+    options.set_max_file_opening_threads(1);
+    options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Warn, |level, message| {
+        if matches!(level, LogLevel::Warn | LogLevel::Error | LogLevel::Fatal) {
+            tracing::warn!("RocksDB: {}", message.trim_end());
+        }
+    }));
+    let mut table = BlockBasedOptions::default();
+    table.set_block_cache(&Cache::new_lru_cache(16 << 20));
+    table.set_bloom_filter(10.0, false);
+    options.set_block_based_table_factory(&table);
+    options
+}
+
+/// Only damage may become `Corrupt`, because a repair then sets the database aside. RocksDB reports system errors only as text.
+pub(crate) fn translate(error: rocksdb::Error) -> Error {
+    let says = |text| error.as_ref().contains(text);
+    let kind = match error.kind() {
+        _ if says("No space left") => ErrorKind::StorageFull,
+        _ if says("Cannot allocate memory") => ErrorKind::OutOfMemory,
+        _ if says("Too many open files") => ErrorKind::Other,
+        _ if says("No such file") || says("does not exist") => return Error::corrupt(error),
+        rocksdb::ErrorKind::Corruption => return Error::corrupt(error),
+        _ => ErrorKind::Other,
+    };
+    Error::io("accessing the document store", io::Error::new(kind, error))
+}

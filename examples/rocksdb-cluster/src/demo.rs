@@ -1,0 +1,71 @@
+//! Runs the document store on three nodes. One node is stopped, and catches up through a checkpoint.
+
+use std::time::{Duration, Instant};
+
+use d_engine::state_machine::Bytes;
+use d_engine::{Client, ClientError, Reply};
+use documents::Replica;
+use documents::command::Header;
+use three_nodes::{Result, free_peers, grpc_client, member};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+const PAUSE: Duration = Duration::from_millis(200);
+
+pub(crate) async fn run() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let peers = free_peers()?;
+    let start = async |id| -> Result<Replica> { Ok(Replica::start(member(id, &peers, dir.path())?).await?) };
+    let mut replicas = vec![start(1).await?, start(2).await?, start(3).await?];
+    for replica in &replicas {
+        replica.node.wait_ready(PATIENCE).await?;
+    }
+    let client = grpc_client(peers.iter().map(|(_, address)| address.clone()))?;
+    let mut sequence = 0;
+    let mut put = async |id: &str, document: &str| {
+        sequence += 1;
+        propose(&client, Header { client: "demo".into(), sequence, id: id.into() }.put(document)).await
+    };
+
+    let reply = put("apple", r#"{"tags": ["fruit", "red"], "price": 3}"#).await?;
+    let Replica { node, documents } = replicas.remove(2);
+    assert!(node.read(r#""count""#).await?.at.index >= reply.at.index);
+    assert_eq!(documents.view().find("red", "", 10)?, ["apple"]);
+    println!("node 3 finds the new document in its own database, and is stopped");
+    node.shutdown().await?;
+    drop((node, documents));
+
+    let missed = put("apple", r#"{"tags": ["fruit", "green"], "price": 2}"#).await?.at;
+    // The leader keeps its log for a while, in case the follower returns.
+    while replicas.iter().any(|replica| replica.node.status().purged <= missed.index) {
+        put("cherry", r#"{"tags": ["fruit", "red"]}"#).await?;
+        for replica in &replicas {
+            replica.node.snapshot().await?;
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+
+    replicas.push(start(3).await?);
+    for Replica { node, documents } in &replicas {
+        node.wait_ready(PATIENCE).await?;
+        node.read(r#""count""#).await?;
+        assert_eq!(documents.view().find("red", "", 10)?, ["cherry"]);
+    }
+    println!("node 3 has installed a checkpoint, and all three indexes agree");
+    for replica in &replicas {
+        replica.node.shutdown().await?;
+    }
+    Ok(())
+}
+
+/// Retries even if the outcome is unknown, which the sequence number makes safe.
+async fn propose(client: &Client, command: Bytes) -> Result<Reply> {
+    let started = Instant::now();
+    loop {
+        match client.propose(command.clone()).await {
+            Err(ClientError::Unknown { .. } | ClientError::Unavailable { .. }) if started.elapsed() < PATIENCE => {
+                tokio::time::sleep(PAUSE).await;
+            }
+            result => return Ok(result?),
+        }
+    }
+}

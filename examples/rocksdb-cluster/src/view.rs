@@ -1,0 +1,97 @@
+//! Queries and digests of the documents at one point in time.
+
+use std::io::{self, Write as _};
+use std::sync::Arc;
+
+use d_engine::state_machine::{ChecksumWriter, DigestView, LogId, Result, StateDigest};
+use rocksdb::{IteratorMode, ReadOptions, Snapshot};
+
+use crate::database::{DOCUMENTS, Database, FAMILIES, Progress, TAGS, tag_key, translate};
+
+const FOUND_MAX: usize = 10_000;
+
+/// The state after one entry. Later writes and installed snapshots do not affect it. Its methods may block.
+pub struct View {
+    frozen: Frozen,
+    progress: Progress,
+}
+
+self_cell::self_cell! {
+    /// A RocksDB snapshot that keeps its database open.
+    struct Frozen {
+        owner: Arc<Database>,
+        #[covariant]
+        dependent: Snapshot,
+    }
+}
+
+impl View {
+    pub(crate) fn new(database: Arc<Database>, progress: Progress) -> Self {
+        Self { frozen: Frozen::new(database, |database| database.db.snapshot()), progress }
+    }
+
+    /// Returns the last entry that the view reflects.
+    pub fn applied(&self) -> LogId {
+        self.progress.applied
+    }
+
+    /// Returns the number of documents.
+    pub fn count(&self) -> u64 {
+        self.progress.documents
+    }
+
+    /// Returns a document as it was written.
+    ///
+    /// # Errors
+    /// If the database cannot be read.
+    pub fn get(&self, id: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
+        self.frozen.borrow_dependent().get_cf(self.frozen.borrow_owner().family(DOCUMENTS), id).map_err(translate)
+    }
+
+    /// Returns the IDs above `after` of the documents with this tag, in order. `limit` is capped at 10,000.
+    ///
+    /// # Errors
+    /// If the database cannot be read.
+    pub fn find(&self, tag: &str, after: &str, limit: usize) -> Result<Vec<String>> {
+        let mut options = ReadOptions::default();
+        options.set_iterate_range(tag_key(tag, after) + "\0"..format!("{tag}\x01"));
+        let pairs = self.pairs(TAGS, options).take(limit.min(FOUND_MAX));
+        pairs.map(|pair| Ok(String::from_utf8_lossy(&pair?.0[tag.len() + 1..]).into())).collect()
+    }
+
+    /// Passes each column family's name, keys and values to `visit`, in order.
+    pub(crate) fn for_each_pair(&self, mut visit: impl FnMut(&str, &[u8], &[u8]) -> Result<()>) -> Result<()> {
+        for family in FAMILIES {
+            let mut options = ReadOptions::default();
+            options.fill_cache(false);
+            for pair in self.pairs(family, options) {
+                let (key, value) = pair?;
+                visit(family, &key, &value)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn pairs(&self, family: &str, options: ReadOptions) -> impl Iterator<Item = Result<Pair>> {
+        let family = self.frozen.borrow_owner().family(family);
+        let pairs = self.frozen.borrow_dependent().iterator_cf_opt(family, options, IteratorMode::Start);
+        pairs.map(|pair| pair.map_err(translate))
+    }
+}
+
+type Pair = (Box<[u8]>, Box<[u8]>);
+
+/// Hashes the pairs, because the files of two healthy replicas differ.
+impl DigestView for View {
+    fn digest(self: Box<Self>, pace: &mut dyn FnMut(usize) -> Result<()>) -> Result<StateDigest> {
+        let mut hash = ChecksumWriter::new(io::sink());
+        self.for_each_pair(|family, key, value| {
+            for part in [family.as_bytes(), key, value] {
+                hash.write_all(&(part.len() as u64).to_le_bytes())?;
+                hash.write_all(part)?;
+            }
+            pace(key.len() + value.len())
+        })?;
+        Ok(StateDigest::of(1, hash.finish().1.as_ref()))
+    }
+}

@@ -1,0 +1,81 @@
+//! What the laws cannot know: the index, retries and the sharing of files.
+#![allow(clippy::unwrap_used, reason = "a test")]
+
+use d_engine::state_machine::{Bytes, Entry, EntryKind, StateMachine as _};
+use documents::Documents;
+use documents::command::Header;
+
+fn header(client: &str, sequence: u64, id: &str) -> Header {
+    Header { client: client.into(), sequence, id: id.into() }
+}
+
+async fn apply(documents: &Documents, commands: &[Bytes]) -> Vec<Bytes> {
+    let numbered = (documents.last_applied().index + 1..).zip(commands);
+    let chunk = numbered.map(|(index, command)| Entry::new(index, 1, EntryKind::Command, command)).collect();
+    documents.apply(chunk).await.unwrap().into_iter().map(|result| result.response).collect()
+}
+
+#[tokio::test]
+async fn the_index_follows_the_documents() {
+    let dir = tempfile::tempdir().unwrap();
+    let documents = Documents::open(dir.path()).unwrap();
+    apply(&documents, &["a", "ab", "b", "c"].map(|id| header(id, 1, id).put(r#"{"tags": ["red"]}"#))).await;
+    let changes = [
+        header("b", 2, "b").put(r#"{"tags": ["redder"]}"#),
+        header("c", 2, "c").delete(),
+        header("d", 1, "d").delete(),
+    ];
+    assert_eq!(apply(&documents, &changes).await, ["replaced", "deleted", "absent"]);
+    for (query, expected) in [
+        (r#"{"find": {"tag": "red", "after": "", "limit": 9}}"#, r#"["a","ab"]"#),
+        (r#"{"find": {"tag": "red", "after": "", "limit": 1}}"#, r#"["a"]"#),
+        (r#"{"find": {"tag": "red", "after": "a", "limit": 9}}"#, r#"["ab"]"#),
+        (r#"{"find": {"tag": "redder", "after": "", "limit": 9}}"#, r#"["b"]"#),
+        (r#"{"get": "b"}"#, r#"{"tags": ["redder"]}"#),
+        (r#"{"get": "c"}"#, ""),
+        (r#""count""#, "3"),
+    ] {
+        assert_eq!(documents.read_at(query.into()).unwrap().0, expected, "{query}");
+    }
+}
+
+#[tokio::test]
+async fn a_retry_does_not_undo_a_later_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let documents = Documents::open(dir.path()).unwrap();
+    let put = || header("one", 1, "a").put("{}");
+    let responses = apply(&documents, &[put(), header("other", 1, "a").delete(), put()]).await;
+    assert_eq!(responses, ["created", "deleted", "created"]);
+    let responses = apply(&documents, &[put(), header("one", 2, "a").delete(), put()]).await;
+    assert_eq!(responses, ["created", "absent", "superseded"]);
+    assert_eq!(documents.view().get("a").unwrap(), None);
+}
+
+#[test]
+fn malformed_documents_are_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    let documents = Documents::open(dir.path()).unwrap();
+    for document in ["", "[]", "{", r#"{"tags": 1}"#, r#"{"tags": [""]}"#, r#"{"tags": ["a\u0000b"]}"#] {
+        assert!(documents.check_command(&header("one", 1, "a").put(document)).is_err(), "{document}");
+    }
+}
+
+#[cfg(unix)]
+#[tokio::test]
+async fn a_snapshot_shares_its_tables_with_both_databases() {
+    use std::os::unix::fs::MetadataExt as _;
+
+    let dir = tempfile::tempdir().unwrap();
+    let [source, target] = ["source", "target"].map(|name| Documents::open(&dir.path().join(name)).unwrap());
+    apply(&source, &[header("one", 1, "a").put("{}")]).await;
+    let mut metadata = d_engine::state_machine::SnapshotMetadata::default();
+    metadata.checksum = source.generate_snapshot_data(dir.path().into(), source.last_applied()).await.unwrap();
+    assert!(target.apply_snapshot_from_file(&metadata, dir.path().into()).await.is_err(), "the entry differs");
+    metadata.last_included = source.last_applied();
+    target.apply_snapshot_from_file(&metadata, dir.path().into()).await.unwrap();
+
+    let files = dir.path().join("db").read_dir().unwrap().map(|file| file.unwrap().path());
+    let tables = files.filter(|file| file.extension() == Some("sst".as_ref()));
+    assert_eq!(tables.map(|table| table.metadata().unwrap().nlink()).min(), Some(3));
+    assert!(!dir.path().join("target/1").exists(), "the old generation is removed");
+}
