@@ -41,6 +41,8 @@ pub(crate) enum Benchmark {
     Large(Options),
     /// One node on each storage engine: a restart after kill -9, compared with a clean restart
     Restart(Options),
+    /// A state machine with its own RocksDB database: disk space, purges, a new member, a restart and a shutdown
+    OwnState(Options),
     /// Three nodes compared with etcd
     Peers(Options),
     /// Consensus compared with openraft
@@ -85,6 +87,7 @@ pub(crate) fn bench(benchmark: &Benchmark) -> Result<(), Failed> {
         Benchmark::Growth(options) => measure(&Program::Cluster("growth"), options),
         Benchmark::Large(options) => measure(&Program::Cluster("large"), options),
         Benchmark::Restart(options) => measure(&Program::Cluster("restart"), options),
+        Benchmark::OwnState(options) => measure(&Program::Cluster("own-state"), options),
         Benchmark::Peers(options) => measure(&Program::Peers("cluster"), options),
         Benchmark::Consensus(options) => measure(&Program::Peers("consensus"), options),
         Benchmark::Log(options) => measure(&Program::Peers("log"), options),
@@ -159,6 +162,7 @@ impl Program {
                 "build --release --locked -p cluster-bench -p d-engine-cli \
                  --features=cluster-bench/rocksdb,d-engine-cli/rocksdb",
             ),
+            Self::Cluster("own-state") => cargo(target, "build --release --locked -p cluster-bench -p rocksdb-cluster"),
             // Some of its subcommands start the d-engine binary.
             Self::Cluster(_) | Self::Script(_) => {
                 cargo(target, "build --release --locked -p cluster-bench -p d-engine-cli")

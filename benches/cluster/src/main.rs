@@ -15,6 +15,7 @@ mod etcd;
 mod growth;
 mod large;
 mod network;
+mod own_state;
 mod processes;
 mod repair;
 mod repeat;
@@ -69,6 +70,8 @@ enum Benchmark {
     Large(large::Large),
     /// One node on each storage engine: a restart after kill -9, compared with a clean restart
     Restart(restart::Restart),
+    /// A state machine with its own RocksDB database: disk space, purges, a new member, a restart and a shutdown
+    OwnState(own_state::OwnState),
 }
 
 /// Three nodes in this process.
@@ -146,6 +149,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Backends(backends) => backends.measure().await?,
         Benchmark::Growth(growth) => growth.measure().await?,
         Benchmark::Large(large) => large.measure().await?,
+        Benchmark::OwnState(own_state) => own_state.measure().await?,
         Benchmark::Restart(restart) => restart.measure().await?,
     }
     Ok(())
