@@ -231,6 +231,10 @@ impl LocalCluster {
         if self.temporary.is_some() {
             command.args(["--set", "repair.automatic=true"]);
         }
+        // A single node has no peer to repair it, so it keeps a copy of its data.
+        if matches!(self.engine.name(), "redb" | "rocksdb") && self.ids().len() > 1 {
+            command.args(["--set", "snapshot.checkpoints=true"]);
+        }
         if is_unsafe(self.engine, &self.data(id)) {
             command.arg("--allow-unsafe-voters");
         }

@@ -68,7 +68,12 @@ async fn start(address: &str, seeds: &[String], engine: Engine, data: &Path) -> 
         Engine::File => Node::builder(config),
         Engine::Mem => Node::builder(config.allow_unsafe_voters(true)).backend::<Memory>(),
         #[cfg(feature = "rocksdb")]
-        Engine::Rocksdb => Node::builder(config).backend::<RocksDb>(),
+        Engine::Rocksdb => {
+            let mut config = config;
+            // The other members are the copies, so the node needs none of its own.
+            config.snapshot.checkpoints = true;
+            Node::builder(config).backend::<RocksDb>()
+        }
         Engine::Sled => Node::builder(config).backend::<Sled>(),
     };
     Ok(builder.start().await?)

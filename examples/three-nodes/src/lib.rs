@@ -52,7 +52,9 @@ pub async fn one_stops_and_catches_up<B: Backend>() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let peers = free_peers()?;
     let run = async |id: u64| -> Result<Node> {
-        let config = member(id, &peers, dir.path())?;
+        let mut config = member(id, &peers, dir.path())?;
+        // In a cluster, a store that survives crashes needs no second copy of its data.
+        config.snapshot.checkpoints = !B::REBUILDS_DATA_AFTER_CRASH;
         Ok(Node::builder(config).backend::<B>().start().await?)
     };
     let mut nodes = Vec::new();
