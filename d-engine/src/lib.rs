@@ -325,7 +325,7 @@ pub mod recovery {
     pub use crate::repair::open_repaired;
     #[cfg(feature = "embedded")]
     pub use crate::shortcuts::{file_stores, stores};
-    pub use crate::snapshots::store::check::check_snapshots;
+    pub use crate::snapshots::store::check::{can_rebuild_state, check_snapshots};
     pub use d_engine_api::{PartNames, SnapshotHead, SnapshotSource};
     #[doc(hidden)]
     pub use d_engine_kv::Seed;

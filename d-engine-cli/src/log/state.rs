@@ -63,10 +63,14 @@ fn check_copy(backend: AnyBackend, data: &Path, temporary: &Path, options: &Back
     checked.map_err(|mut error| {
         name_original(&mut error, &copy, data);
         if let Error::Corrupt { place, .. } = &mut error {
-            place.push_str(&format!(
-                "; move {} away, so that the node rebuilds it from its snapshot and log",
-                data.display()
-            ));
+            let kv = data.display();
+            place.push_str(&match data.parent().is_some_and(d_engine::recovery::can_rebuild_state) {
+                true => format!("; move {kv} away, so that the node rebuilds it from its snapshot and log"),
+                false => format!(
+                    "; keep {kv}, because the node has no second copy. Start the node with repair.automatic = true to repair \
+                     it from a peer, or restore a backup"
+                ),
+            });
         }
         error
     })

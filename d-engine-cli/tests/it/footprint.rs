@@ -32,7 +32,13 @@ enum Phase {
 fn disk_and_memory_follow_the_data_on_every_backend() {
     let seed = std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().unwrap());
     println!("PROPTEST_RNG_SEED={seed}");
-    let built_in: &[&[&str]] = &[&["--engine=file"], &["--engine=mem"], &["--engine=redb"], &["--engine=sled"]];
+    let built_in: &[&[&str]] = &[
+        &["--engine=file"],
+        &["--engine=mem"],
+        &["--engine=redb"],
+        &["--engine=redb", "--set=snapshot.checkpoints=true"],
+        &["--engine=sled"],
+    ];
     let rocksdb: &[&[&str]] = &[&["--engine=rocksdb"], &["--engine=rocksdb", "--set=snapshot.checkpoints=true"]];
     std::thread::scope(|scope| {
         for flags in built_in.iter().chain(rocksdb.iter().filter(|_| cfg!(feature = "rocksdb"))) {

@@ -340,6 +340,7 @@ impl Applier {
     }
 
     fn fail(&mut self, why: String) {
+        self.snapshots.files.note_failure();
         refuse(std::mem::take(&mut self.decided), &why);
         self.writes.fail(&why);
         self.reads.fail(&why);

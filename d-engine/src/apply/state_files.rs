@@ -1,11 +1,11 @@
 //! The state machine's own files: flushes them, and estimates the room that they need.
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use d_engine_core::space::check_optional_copy;
-use d_engine_core::{KeyValueCounts, Result, StateMachine};
+use d_engine_core::{Error, KeyValueCounts, Result, StateMachine};
 
 use super::machine::{built_in, is_data_on_disk};
 use crate::file_names::{KV, STATE};
@@ -22,24 +22,39 @@ pub(crate) struct StateFiles {
     pub(super) snapshots: Arc<SnapshotStore>,
     estimated_bytes: AtomicU64,
     flushing: Mutex<()>,
+    has_failed: AtomicBool,
 }
 
 impl StateFiles {
     pub(crate) fn new(data_dir: Option<PathBuf>, snapshots: Arc<SnapshotStore>) -> Self {
-        Self { data_dir, snapshots, estimated_bytes: AtomicU64::new(0), flushing: Mutex::default() }
+        Self {
+            data_dir,
+            snapshots,
+            estimated_bytes: AtomicU64::new(0),
+            flushing: Mutex::default(),
+            has_failed: AtomicBool::new(false),
+        }
     }
 
     /// Makes the state durable, so that a crash does not leave it behind the purged log.
     pub(super) fn flush_for_purge(&self, machine: &dyn StateMachine) -> Result<()> {
-        if built_in(machine).is_some() {
+        if has_only_a_store(machine) {
             // A store in memory would write a second copy, which loads no faster than the snapshot.
             let is_cheap = is_data_on_disk(machine) || machine.has_durable_state();
             return if is_cheap { flush_store(machine) } else { Ok(()) };
         }
         let _flushing = self.exclude_flushes();
+        if self.has_failed.load(Ordering::Acquire) {
+            return Err(Error::backend("the replica has stopped"));
+        }
         // A custom state machine may write by path, and so into a directory that has taken the place of the node's.
         self.snapshots.check_place()?;
         if machine.has_durable_state() { machine.flush() } else { self.flush_if_it_fits(machine) }
+    }
+
+    /// Prevents further flushes for a purge, because a chunk may have been applied in part.
+    pub(super) fn note_failure(&self) {
+        self.has_failed.store(true, Ordering::Release);
     }
 
     /// A custom state machine need not expect a flush while it replaces its database.
@@ -53,7 +68,7 @@ impl StateFiles {
         if let Some((dir, size)) = self.saved_copy(machine)
             && let Err(error) = check_optional_copy(size.expected, size_on_disk(&dir), &dir)
         {
-            tracing::info!(%error, "skipping the last flush; the next start restores the state from the log");
+            tracing::info!(%error, "skipping a flush; the next start restores the state from the log");
             return Ok(());
         }
         machine.flush()
@@ -114,6 +129,11 @@ impl StateFiles {
     fn existing(&self, name: &str) -> Option<PathBuf> {
         Some(self.data_dir.as_ref()?.join(name)).filter(|dir| dir.is_dir())
     }
+}
+
+/// Whether [`flush_store`] covers the state machine. A wrapper that keeps the built-in one's name gets a full flush only if it is durable.
+pub(super) fn has_only_a_store(machine: &dyn StateMachine) -> bool {
+    built_in(machine).is_some() || machine.is_key_value() && !machine.has_durable_state()
 }
 
 /// Flushes only the store of the key-value state machine. Its `flush` also finishes large deletions and saves the watch history.

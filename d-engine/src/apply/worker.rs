@@ -67,6 +67,7 @@ impl ApplyWorker {
         match catch(|| applier.as_mut().map(work)) {
             Ok(done) => done,
             Err(what) => {
+                applier.iter().for_each(|applier| applier.snapshots.files.note_failure());
                 tracing::error!("the state machine panicked; this node is no longer participating in the cluster");
                 // Report the failure before dropping the queued requests, so that a caller that retries sees the cause.
                 events.report(Input::StorageFailed { why: format!("its state machine panicked: {what}") });

@@ -9,7 +9,6 @@ use super::{quarantine, volume};
 use crate::damage::{Damage, Journal, Marker, Method, Stage, read_patiently};
 use crate::error::StartupStep;
 use crate::snapshots::store::check::is_state_the_only_copy;
-use crate::util::fs::parent;
 use crate::{NodeConfig, StartupError};
 
 /// Opens the key-value store of a node without `repair.automatic`. A corrupt one is rebuilt all the same, if that needs no other
@@ -65,14 +64,14 @@ pub(crate) fn begin_rebuild(dir: &Path, marker: &Marker, names: &[impl AsRef<str
 /// ```
 ///
 /// # Errors
-/// Returns the errors of `open`. Corruption is returned only if the directory cannot be moved, or if the snapshots next to it
+/// Returns the errors of `open`. Corruption is returned only if the directory cannot be moved, or if the node's snapshots
 /// [hold no copy](crate::StateMachine::has_durable_state) of the state.
 pub fn open_renewed<S>(dir: &Path, open: impl Fn(&Path) -> Result<S>) -> Result<S> {
     let damage = match volume::check_whole(dir).and_then(|()| open(dir)) {
         Err(damage @ Error::Corrupt { .. }) => damage,
         opened => return opened,
     };
-    if is_state_the_only_copy(parent(dir)) {
+    if dir.ancestors().skip(1).any(is_state_the_only_copy) {
         return Err(damage);
     }
     let aside = volume::unused(&d_engine_core::compat::with_added_extension(dir, "damaged"));

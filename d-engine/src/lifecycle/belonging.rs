@@ -15,7 +15,7 @@ use crate::error::{StartupStep, blocking};
 
 const REBUILD: Remedy = Remedy(
     "move the subdirectory kv out of the data directory, or start the node with repair.automatic = true. The node then \
-     rebuilds its state from its snapshot and log",
+     rebuilds its state from its snapshot and log. With snapshot.checkpoints, it may need a peer or a backup",
 );
 
 /// Refuses an empty log in a directory that has had another one. This precedes the decision to found or join a cluster.

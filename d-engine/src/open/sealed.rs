@@ -120,7 +120,7 @@ fn make_room(dir: &Path, storage: &Storage) -> Result<()> {
         return Ok(());
     }
     let (purged, Some(cluster)) = (storage.log.purged().index, storage.cluster()) else { return Ok(()) };
-    let newest = || Some(verify(stored(&dir.join("snapshots")).last()?, &mut ()).ok()?.0);
+    let newest = || Some(verify(stored(&dir.join("snapshots")).last()?, &mut ()).ok()?.0).filter(|it| it.holds_state());
     if purged == 0 || newest().is_some_and(|it| it.at().index >= purged && it.metadata.cluster == cluster) {
         tracing::info!("the disk has no room for two copies of the key-value data; deleting the old one first");
         stale::remove(dir)?;
@@ -178,7 +178,34 @@ impl Drop for SealingStore {
 
 #[deny(clippy::missing_trait_methods, reason = "a default method would hide the store's own")]
 impl KvStore for SealingStore {
-    d_engine_core::forward_kv_properties!(store);
+    fn memory_bytes(&self) -> Option<u64> {
+        self.store.memory_bytes()
+    }
+    fn never_waits(&self) -> bool {
+        self.store.never_waits()
+    }
+    fn is_congested(&self) -> bool {
+        self.store.is_congested()
+    }
+    fn copies_short_values(&self) -> bool {
+        self.store.copies_short_values()
+    }
+    fn is_volatile(&self) -> bool {
+        self.store.is_volatile()
+    }
+    fn store_limits(&self) -> d_engine_core::StoreLimits {
+        self.store.store_limits()
+    }
+    fn store_metrics(&self) -> Vec<d_engine_core::StoreMetric> {
+        self.store.store_metrics()
+    }
+    fn has_durable_state(&self) -> bool {
+        // Whatever the store declares, a crash makes the node rebuild it from a snapshot.
+        false
+    }
+    fn checkpoints(&self) -> Option<&dyn d_engine_core::Checkpoints> {
+        self.store.checkpoints()
+    }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         self.after_read(self.store.get(key))

@@ -137,13 +137,13 @@ impl Sending {
         let offer = SnapshotOffer { from: self.node, term: self.term, metadata, digest };
         let answer = self.transport.offer_snapshot(self.to, offer.clone()).await;
         lock(&self.retries).note_offer(offer, &answer, Instant::now());
+        self.store.note_unfinished_transfer(!matches!(answer, Ok(SnapshotAnswer::Held(_))));
         let mut sink = match answer? {
             SnapshotAnswer::Held(id) => return Ok(Some(id)),
             SnapshotAnswer::Accepted(sink) => sink,
         };
         // If a local snapshot replaced this one now, an interrupted transfer could not resume.
         let _portable = self.store.demand_portable();
-        self.store.note_unfinished_transfer(true);
         let mut chunks = Chunks::new(opened, sink.offset().min(total), total, self.bytes_per_s);
         let first = chunks.offset;
         tracing::info!(node = self.node, to = self.to, index = record.at().index, total, first, "sending a snapshot");

@@ -85,6 +85,7 @@ async fn a_purge_waits_for_the_flush_but_writes_do_not_and_a_failed_flush_keeps_
             drop(gate);
         });
         assert_eq!(snapshot.is_err(), is_durable);
+        until("only a durable replica has stopped", || node.status().failure.is_some() == is_durable).await;
         cluster.kill(1).await.unwrap();
         assert_eq!(state_of(&cluster.restart(1).await.unwrap()).await, "abc");
     }
@@ -97,6 +98,7 @@ async fn a_new_member_gets_a_directory_that_neither_side_copies() {
         assert_eq!(state_of(&cluster.add().await.unwrap()).await, "a");
         let links = |id| newest(&cluster.directory(id).join("state")).unwrap().metadata().unwrap().nlink();
         assert_eq!([links(1), links(2)], [2, 2]);
+        assert!(!d_engine::recovery::can_rebuild_state(&cluster.directory(1)));
         append_and_purge(&cluster, "b").await;
         for id in [1, 2] {
             let kept = fs::read_dir(cluster.directory(id).join("snapshots")).unwrap();

@@ -62,7 +62,12 @@ fn a_sample_of_jobs_waits_for_room() {
 #[test]
 #[ignore = "takes minutes; the step footprint runs it"]
 fn every_job_waits_for_room_on_every_backend() {
-    let built_in: &[&[&str]] = &[&["--engine=file"], &["--engine=redb"], &["--engine=sled"]];
+    let built_in: &[&[&str]] = &[
+        &["--engine=file"],
+        &["--engine=redb"],
+        &["--engine=redb", "--set=snapshot.checkpoints=true"],
+        &["--engine=sled"],
+    ];
     let rocksdb: &[&[&str]] = &[&["--engine=rocksdb"], &["--engine=rocksdb", "--set=snapshot.checkpoints=true"]];
     let walk = |flags| {
         let cases =

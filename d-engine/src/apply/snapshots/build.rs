@@ -4,14 +4,13 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use d_engine_core::{Error, LogId, Result, Scrubber, SnapshotView, StateMachine};
+use d_engine_core::{Error, LogId, Result, Scrubber, Severity, SnapshotView, StateMachine};
 use d_engine_raft::Input;
 
 use super::schedule::Reason;
 use super::{Label, Snapshots};
 use crate::apply::last_applied::{generate_snapshot, lags, stands_for};
-use crate::apply::machine::built_in;
-use crate::apply::state_files::StateFiles;
+use crate::apply::state_files::{StateFiles, has_only_a_store};
 use crate::apply::{ApplyJob, ApplyQueue};
 use crate::damage::is_disk_full;
 use crate::event_loop::EventLoop;
@@ -111,8 +110,8 @@ impl Snapshots {
         let is_key_value = self.machine.is_key_value();
         if self.next_method() == Method::Links {
             match self.store.build(is_key_value, |dir| self.machine.save_checkpoint(dir)) {
-                // A restart can resume only from a `last_applied` that the state machine advances.
-                Err(Error::Unsupported { .. }) if self.machine.has_durable_state() && !lags(&*self.machine, at) => {
+                Err(why @ Error::Unsupported { .. }) if self.machine.has_durable_state() => {
+                    tracing::info!(node = self.node, %why, "this node keeps no copy of its state; a repair needs a peer or a backup");
                     self.method = Method::Position;
                 }
                 Err(error @ Error::Unsupported { .. }) => {
@@ -122,7 +121,8 @@ impl Snapshots {
                 saved => return Ok(Captured::Written(Written::new(saved?, Wanted::Local))),
             }
         }
-        if self.next_method() == Method::Position {
+        // A restart can resume only from a `last_applied` that the state machine advances.
+        if self.next_method() == Method::Position && !lags(&*self.machine, at) {
             return Ok(Captured::Position);
         }
         let wanted = if self.store.is_portable_demanded() { Wanted::Portable } else { Wanted::Cheaper };
@@ -204,7 +204,10 @@ impl Snapshots {
             }
             Err(error) => {
                 self.store.abandon_build();
-                self.postpone(error);
+                // The log can be purged without the copy that a peer keeps asking for.
+                if self.method == Method::Copy || !matches!(reason, Reason::Request) {
+                    self.postpone(error);
+                }
                 // The node keeps running, and its log grows until a snapshot succeeds.
                 if !(was_waiting && is_disk_full(error)) {
                     tracing::warn!(node = self.node, %error, "failed to take a snapshot");
@@ -256,17 +259,27 @@ impl Worker {
         let unknown = || Error::invalid(format!("the membership as of entry {at} is unknown"));
         let configuration = configuration.as_deref().ok_or_else(unknown)?;
         let store = &self.files.snapshots;
+        let is_position = matches!(captured, Captured::Position);
+        // A copy may leave no room for the flush, but only the built-in store is known to flush while a view is open.
+        let flushes_first = matches!(captured, Captured::View(..)) && has_only_a_store(&*self.machine);
         let written = match captured {
             Captured::Position => self.flush().and_then(|()| store.build_position())?,
-            Captured::View(view, job, wanted) => store.with_room(&job, || self.write_view(view, wanted))?,
-            // The built-in state machine has flushed its store to link it.
-            Captured::Written(written) if written.wanted == Wanted::Local && self.is_built_in() => written,
-            Captured::Written(written) => {
-                self.try_to_flush();
-                written
-            }
+            Captured::View(view, job, wanted) => store.with_room(&job, || {
+                if flushes_first {
+                    self.try_to_flush();
+                }
+                self.write_view(view, wanted)
+            })?,
+            Captured::Written(written) => written,
         };
-        store.keep_built(*at, configuration, written, &mut &*self)?;
+        let record = store.seal(*at, configuration, written, &mut &*self)?;
+        // The built-in state machine has flushed its store to link it.
+        let is_linked_store = written.wanted == Wanted::Local && has_only_a_store(&*self.machine);
+        // After the seal, so that a flush that fills the disk cannot prevent the purge.
+        if !(is_position || flushes_first || is_linked_store) {
+            self.try_to_flush();
+        }
+        store.keep_sealed(record)?;
         match store.newest().filter(|record| record.is_portable()) {
             Some(record) => self.files.note_portable_bytes(record.metadata.size),
             None => self.files.measure(),
@@ -278,16 +291,9 @@ impl Worker {
     }
 
     fn write_view(&self, view: Box<dyn SnapshotView>, wanted: Wanted) -> Result<Written> {
-        // The copy may leave no room for the flush, but only the built-in store is known to flush while a view is open.
-        if self.is_built_in() {
-            self.try_to_flush();
-        }
         let is_hashed = view.hashes_whole_file();
         let write = |dir: &std::path::Path| view.write_cancellable(dir, &|| self.is_cancelled());
         let checksum = self.files.snapshots.build(self.machine.is_key_value(), write)?;
-        if !self.is_built_in() {
-            self.try_to_flush();
-        }
         Ok(Written { checksum, is_hashed, wanted })
     }
 
@@ -299,11 +305,18 @@ impl Worker {
     }
 
     fn flush(&self) -> Result<()> {
-        unless_panic(self.machine.is_key_value(), || self.files.flush_for_purge(&*self.machine))
-    }
-
-    fn is_built_in(&self) -> bool {
-        built_in(&*self.machine).is_some()
+        let flushed = unless_panic(self.machine.is_key_value(), || self.files.flush_for_purge(&*self.machine));
+        // After a failed fsync, the next one can succeed although writes were lost. A `KvStore` refuses that itself.
+        if let Err(error) = &flushed
+            && error.severity() != Severity::Retryable
+            && self.machine.has_durable_state()
+            && !has_only_a_store(&*self.machine)
+            && let Some(events) = self.events.upgrade()
+        {
+            self.files.note_failure();
+            events.report_storage_error(error, format!("cannot flush the state machine: {error}"));
+        }
+        flushed
     }
 
     fn is_cancelled(&self) -> bool {

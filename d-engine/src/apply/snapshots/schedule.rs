@@ -23,6 +23,7 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(2);
 /// Why a snapshot is taken.
 #[derive(Clone, Copy)]
 pub(super) enum Reason {
+    /// From an operator, a transfer, or the relief of a shortage (`space/decide.rs`).
     Request,
     Entries,
     Bytes,
@@ -38,7 +39,7 @@ impl Reason {
             Self::Entries => "snapshot.entries",
             Self::Bytes => "snapshot.bytes",
             Self::Interval => "snapshot.interval_s",
-            Self::Space => "disk space",
+            Self::Space => "deleted data, or a retry",
             Self::Replacement => "replacement",
         }
     }

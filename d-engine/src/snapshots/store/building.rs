@@ -68,25 +68,25 @@ impl SnapshotStore {
         Ok(Written::new(SnapshotChecksum::of(b"position"), Wanted::Local))
     }
 
-    /// Like [`keep_built`](Self::keep_built), outside a running node.
+    /// Seals and keeps the build, outside a running node.
     pub(crate) fn keep_portable(&self, at: LogId, configuration: &Configuration, sum: SnapshotChecksum) -> Result<()> {
-        self.keep_built(at, configuration, Written::new(sum, Wanted::Portable), &mut ())
+        self.keep_sealed(self.seal(at, configuration, Written::new(sum, Wanted::Portable), &mut ())?)
     }
 
-    /// Makes the build durable and keeps it, so that the log may be purged up to `at`. An error from `pacer` cancels that.
-    pub(crate) fn keep_built(
+    /// Makes the build durable, along with its record. An error from `pacer` cancels that.
+    pub(crate) fn seal(
         &self,
         at: LogId,
         configuration: &Configuration,
         written: Written,
         pacer: &mut dyn Scrubber,
-    ) -> Result<()> {
+    ) -> Result<Record> {
         if written.checksum.is_zero() {
             return Err(Error::invalid("the state machine returned a snapshot without a checksum"));
         }
         let dir = self.dir.join(BUILDING);
         let metadata = SnapshotMetadata::new(at, configuration.membership.clone(), written.checksum, 0);
-        let record = self.place.with(&dir, |dir| {
+        self.place.with(&dir, |dir| {
             let mut record = settle(dir, metadata, written.wanted, pacer)?;
             if record.metadata.is_directory && self.is_state_damaged() && is_mostly_linked(&record.path_in(dir))? {
                 return Err(Error::backend("the state is damaged, and the snapshot would share its files"));
@@ -95,7 +95,12 @@ impl SnapshotStore {
             record.digest = if is_hashed { written.checksum } else { record.sequence(dir)?.digest(pacer)? };
             files::save_index(dir, configuration.index)?;
             files::save(dir, &record).map(|()| record)
-        })?;
+        })
+    }
+
+    /// Names the sealed build, so that the log may be purged up to its last entry.
+    pub(crate) fn keep_sealed(&self, record: Record) -> Result<()> {
+        let at = record.at();
         let mut shelf = lock(&self.shelf);
         if shelf.is_being_read(at) && shelf.kept.iter().any(|kept| kept.at() == at) {
             // That snapshot serves the same purpose.
@@ -103,7 +108,7 @@ impl SnapshotStore {
             self.abandon_build();
             return Ok(());
         }
-        let old = self.keep(&mut shelf, &dir, Arc::new(record))?;
+        let old = self.keep(&mut shelf, &self.dir.join(BUILDING), Arc::new(record))?;
         drop(shelf);
         self.remove_old(old);
         // If this fails, the next replacement or start removes it.
@@ -191,7 +196,7 @@ fn settle_directory(dir: &Path, paths: &[PathBuf], wanted: Wanted, pacer: &mut d
     files::save_manifest(dir, &manifest)
 }
 
-fn is_mostly_linked(root: &Path) -> Result<bool> {
+pub(super) fn is_mostly_linked(root: &Path) -> Result<bool> {
     let manifest = Manifest::of_directory(root)?;
     let is_linked = |name: &str| root.join(name).metadata().is_ok_and(|file| platform::links(&file) > 1);
     let linked_bytes: u64 = manifest.files().filter(|(name, _)| is_linked(name)).map(|(_, len)| len).sum();

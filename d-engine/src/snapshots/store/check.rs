@@ -8,7 +8,8 @@ use d_engine_core::command::unix_time_ms;
 use d_engine_core::snapshot::local;
 use d_engine_core::{Error, LogId, Result, Scrubber};
 
-use super::files::{DATA, Kind};
+use super::building::is_mostly_linked;
+use super::files::{DATA, FILES, Kind};
 use super::{INSTALLING, Record, SnapshotStore};
 use crate::file_names::SNAPSHOTS;
 use crate::util::sync::lock;
@@ -98,16 +99,23 @@ pub(crate) fn is_installing(snapshot: &Path) -> bool {
 /// Returns the size of the state in the newest snapshot of a data directory, or 0 without one. `None` if it is only a position.
 pub(crate) fn newest_bytes(data_dir: &Path) -> Option<u64> {
     let Some(dir) = stored(&data_dir.join(SNAPSHOTS)).pop() else { return Some(0) };
-    match Record::load(&dir).map(|record| (record.kind, record.metadata.size)) {
-        Ok((Kind::Portable, size)) => Some(size),
-        Ok((Kind::Local { has_links }, _)) => has_links.then(|| local::measure(&dir).map_or(0, |sizes| sizes.total)),
-        Err(_) => Some(fs::metadata(dir.join(DATA)).map_or(0, |file| file.len())),
+    let file_len = |_| fs::metadata(dir.join(DATA)).map_or(0, |file| file.len());
+    let size = Record::load(&dir).map_or_else(file_len, |record| record.metadata.size);
+    match Kind::of(&dir, size) {
+        Kind::Portable => Some(size),
+        Kind::Local { has_links } => has_links.then(|| local::measure(&dir).map_or(0, |sizes| sizes.total)),
     }
 }
 
-/// Like [`SnapshotStore::can_rebuild_state`], without opening the store.
-pub(crate) fn can_rebuild_state(data_dir: &Path) -> bool {
-    stored(&data_dir.join(SNAPSHOTS)).pop().is_none_or(|dir| !local::is_in(&dir))
+/// Whether the snapshots and the log in the data directory of a stopped node can rebuild a damaged state. This blocks.
+#[doc(hidden)]
+pub fn can_rebuild_state(data_dir: &Path) -> bool {
+    stored(&data_dir.join(SNAPSHOTS)).pop().is_none_or(|dir| !local::is_in(&dir) && !shares_files(&dir))
+}
+
+/// Whether the portable snapshot in `dir` consists mostly of hard links.
+pub(super) fn shares_files(dir: &Path) -> bool {
+    is_mostly_linked(&dir.join(FILES)).unwrap_or(false)
 }
 
 /// Whether the state is the only copy of the data in a directory, so that it must not be set aside without a peer's snapshot.

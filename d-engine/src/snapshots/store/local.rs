@@ -8,6 +8,7 @@ use std::time::Duration;
 use d_engine_core::snapshot::local::{Sizes, measure};
 
 use super::SnapshotStore;
+use super::check::shares_files;
 use super::files::Kind;
 use crate::util::sync::lock;
 
@@ -48,7 +49,7 @@ impl SnapshotStore {
         self.demand.is_state_damaged.load(Ordering::Relaxed)
     }
 
-    /// Records whether the latest transfer to a peer has bytes left to send.
+    /// Records whether the latest transfer to a peer was refused or has bytes left to send.
     pub(crate) fn note_unfinished_transfer(&self, is_unfinished: bool) {
         self.demand.is_transfer_unfinished.store(is_unfinished, Ordering::Relaxed);
     }
@@ -62,9 +63,9 @@ impl SnapshotStore {
         self.demand.keeps_no_copy.load(Ordering::Relaxed)
     }
 
-    /// Whether the snapshots and the log can rebuild a damaged state. The links of a local snapshot share the damage.
+    /// Whether the snapshots and the log can rebuild a damaged state. Hard links share the damage. Blocks.
     pub(crate) fn can_rebuild_state(&self) -> bool {
-        self.newest().is_none_or(|record| record.is_portable())
+        self.newest().is_none_or(|record| record.is_portable() && !shares_files(&self.dir_of(record.at())))
     }
 
     /// Whether the newest snapshot should be replaced even if the state is unchanged. Blocks.

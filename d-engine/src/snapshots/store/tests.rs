@@ -283,7 +283,8 @@ fn a_copy_is_replaced_once_no_transfer_needs_it_and_a_position_once_copies_are_w
     store.note_unfinished_transfer(true);
     assert_eq!(due(true), [false, false, true]);
     let configuration = Configuration { index: 1, membership: membership() };
-    store.keep_built(LogId::new(1, 9), &configuration, store.build_position().unwrap(), &mut ()).unwrap();
+    let sealed = store.seal(LogId::new(1, 9), &configuration, store.build_position().unwrap(), &mut ());
+    store.keep_sealed(sealed.unwrap()).unwrap();
     assert_eq!([due(true), due(false)], [[false; 3], [true; 3]]);
     assert!(store.check_newest().unwrap() && store.open_newest().unwrap().is_none() && store.newest_path().is_none());
 }

@@ -42,7 +42,9 @@ impl NodeCore {
     /// Stops the node for the repair of `damage`, unless that would do harm. Returns what happens next, for the operator.
     pub(crate) async fn stop_for_repair(self: &Arc<Self>, damage: Damage, why: String, rebuild: Rebuild) -> String {
         let node = Arc::clone(self);
-        let rebuild = if self.snapshots.can_rebuild_state() { rebuild } else { Rebuild::Impossible };
+        let snapshots = Arc::clone(&self.snapshots);
+        let has_copy = spawn_blocking(move || snapshots.can_rebuild_state()).await.unwrap_or(false);
+        let rebuild = if has_copy { rebuild } else { Rebuild::Impossible };
         let Some(obstacle) = self.obstacle_to_repair(damage, &why, rebuild).await else {
             if let Some(to) = self.successor() {
                 // If this fails, the others elect a leader.
