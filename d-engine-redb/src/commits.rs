@@ -12,6 +12,7 @@ use d_engine_core::{Direction, Error, KeyRange, Result, WriteBatch};
 
 use crate::changed::Changed;
 use crate::directory::Directory;
+use crate::hidden::HiddenRuns;
 use crate::layers::Layers;
 use crate::recent::{AMPLE_SPACE, Recent};
 use crate::tree::Tree;
@@ -227,7 +228,7 @@ impl Writer<'_> {
         self.state.running = Some((Instant::now(), recent.fullness(self.commits.bytes_max)));
         let (frozen, tree) = (Some(Arc::clone(&layers.recent)), Arc::clone(&layers.tree));
         let next = Recent::new(self.commits.directory.check_space(AMPLE_SPACE).is_ok());
-        self.publish(Layers { recent: Arc::new(next.into()), frozen, tree });
+        self.publish(Layers { recent: Arc::new(next.into()), frozen, tree, hidden: HiddenRuns::default() });
         Ok(true)
     }
 

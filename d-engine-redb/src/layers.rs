@@ -1,9 +1,11 @@
 //! Reads through the layers of a store: the recent writes, those that are being committed, and the latest commit.
 
+use std::ops::Bound;
 use std::sync::{Arc, RwLock};
 
 use d_engine_core::{Bytes, Direction, KeyRange, KvView, Result};
 
+use crate::hidden::{HiddenRuns, Run};
 use crate::recent::{Change, Recent, next};
 use crate::tree::{Pair, Tree};
 use crate::unpoisoned;
@@ -14,11 +16,12 @@ pub(crate) struct Layers {
     /// The writes that are being committed. They precede `recent`, and no longer change.
     pub(crate) frozen: Option<Arc<RwLock<Recent>>>,
     pub(crate) tree: Arc<Tree>,
+    pub(crate) hidden: HiddenRuns,
 }
 
 impl Layers {
     pub(crate) fn on(tree: Tree) -> Self {
-        Self { recent: Arc::default(), frozen: None, tree: Arc::new(tree) }
+        Self { recent: Arc::default(), frozen: None, tree: Arc::new(tree), hidden: HiddenRuns::default() }
     }
 }
 
@@ -67,12 +70,17 @@ impl KvView for View {
             return Ok(Vec::new());
         }
         let mut changes = self.changes(range, limit, direction).into_iter().peekable();
-        let mut pairs = self.layers.tree.pairs(range)?;
-        let mut committed = std::iter::from_fn(|| next(&mut pairs, direction)).fuse();
-        let (mut found, mut waiting, mut size) = (Vec::new(), None, 0);
+        let Layers { tree, hidden, recent, .. } = &*self.layers;
+        let mut pairs = Some(tree.pairs(range)?.fuse());
+        let mut found = Vec::new();
+        let mut size = 0;
+        let mut waiting = None;
+        // The hidden pairs since the last visible one.
+        let mut run = None;
+        let mut skipped_bytes = 0;
         while found.len() < limit && size < bytes {
             if waiting.is_none() {
-                waiting = committed.next().transpose()?;
+                waiting = pairs.as_mut().and_then(|pairs| next(pairs, direction)).transpose()?;
             }
             let change = changes.next_if(|(changed, _)| match (&waiting, direction) {
                 (None, _) => true,
@@ -81,14 +89,37 @@ impl KvView for View {
             });
             let pair = match change {
                 Some((changed, value)) => {
-                    waiting.take_if(|(key, _)| *key == changed);
+                    if let Some((key, old)) = waiting.take_if(|(key, _)| *key == changed) {
+                        skipped_bytes += old.len();
+                        let known = hidden.around(&key, key.len() + old.len(), self.batch);
+                        if known.first != known.last {
+                            let rest = beyond(&known, range, direction);
+                            pairs = if rest.is_empty() { None } else { Some(tree.pairs(rest)?.fuse()) };
+                        }
+                        run = Some(run.into_iter().fold(known, Run::join));
+                    }
                     value.map(|value| (changed, value))
                 }
-                None if waiting.is_some() => waiting.take(),
+                None if waiting.is_some() => {
+                    hidden.record(run.take());
+                    waiting.take()
+                }
                 None => break,
             };
             found.extend(pair.inspect(|(key, value)| size += key.len() + value.len()));
         }
+        hidden.record(run);
+        if skipped_bytes > 0 {
+            unpoisoned(recent.read()).note_skipped(skipped_bytes);
+        }
         Ok(found)
+    }
+}
+
+/// The part of `range` that a scan reaches after `run`.
+fn beyond<'a>(run: &'a Run, range: KeyRange<'a>, direction: Direction) -> KeyRange<'a> {
+    match direction {
+        Direction::Forward => KeyRange { start: Bound::Excluded(&run.last[..]), ..range },
+        Direction::Backward => KeyRange { end: Bound::Excluded(&run.first[..]), ..range },
     }
 }

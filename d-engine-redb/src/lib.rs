@@ -20,6 +20,7 @@ mod changed;
 mod commits;
 mod directory;
 mod failures;
+mod hidden;
 mod layers;
 mod log;
 mod pages;

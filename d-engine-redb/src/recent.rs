@@ -15,7 +15,7 @@ const KEYS_MAX: usize = 8192;
 const BYTES_MAX: usize = 16 << 20;
 /// With this much free space, a commit takes three times as many keys. More of them then share a page, which saves CPU time.
 pub(crate) const AMPLE_SPACE: u64 = 1 << 30;
-/// Scans that have stepped over this many deletions have cost about as much as a commit, which removes them.
+/// Scans that have stepped over this many deletions, or pages of their values, have cost about as much as a commit, which removes them.
 const SKIPPED_MAX: usize = 1 << 16;
 /// The memory that a write occupies in addition to its key and value.
 pub(crate) const OVERHEAD_BYTES: usize = 128;
@@ -64,6 +64,11 @@ impl Recent {
     pub(crate) fn fullness(&self, bytes_max: usize) -> f64 {
         let keys_max = if self.has_ample_space { 3 * KEYS_MAX } else { KEYS_MAX };
         (self.versions.len() as f64 / keys_max as f64).max(self.bytes as f64 / bytes_max as f64)
+    }
+
+    /// Records that a scan has read this many bytes of committed pairs in vain.
+    pub(crate) fn note_skipped(&self, bytes: usize) {
+        self.skipped.fetch_add(bytes / PAGE, Ordering::Relaxed);
     }
 
     /// Whether a commit would pay for itself in faster scans. If so, the count starts again.

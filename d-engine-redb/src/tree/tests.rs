@@ -6,9 +6,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Mutex;
 
+use d_engine_core::{Direction, KvView as _, WriteBatch, WriteOp};
 use redb::BackendError;
 
 use super::*;
+use crate::layers::{Layers, View};
 use crate::pages::PAGE;
 
 const SECTOR: usize = 512;
@@ -236,4 +238,59 @@ fn ascending_keys_fill_their_pages() {
     let changes: Vec<Change> = numbered(2_000, 184).into_iter().map(|(key, value)| (key, Some(value))).collect();
     let leaves = tree.apply(&changes).unwrap().table.stats().unwrap().leaf_pages();
     assert!(leaves < 130, "{leaves} leaves for 100 pages of data");
+}
+
+#[test]
+fn the_consumer_of_a_queue_does_not_reread_what_it_has_deleted() {
+    for direction in [Direction::Forward, Direction::Backward] {
+        let disk = Disk::with(Vec::new());
+        let mut pairs = numbered(60, 30_000);
+        let layers = Arc::new(Layers::on(Tree::create(disk.clone(), PathBuf::new(), settings(false), &pairs).unwrap()));
+        if direction == Direction::Backward {
+            pairs.reverse();
+        }
+        for pair in pairs {
+            disk.state().bytes_read = 0;
+            assert!(View::of(layers.clone()).scan(KeyRange::ALL, 1, direction).unwrap() == [pair.clone()]);
+            let bytes_read = disk.state().bytes_read;
+            assert!(bytes_read < 8 * 30_000, "{bytes_read} bytes for {:?}", pair.0);
+            layers.recent.write().unwrap().add(WriteBatch { ops: vec![WriteOp::Delete(pair.0)] });
+        }
+    }
+}
+
+#[test]
+fn scans_that_seek_past_hidden_pairs_match_a_model_in_old_and_new_views() {
+    for seed in 0..8 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let all = numbered(40, PAGE / 2);
+        let stored: Vec<_> = all.iter().step_by(2).cloned().collect();
+        let tree = Tree::create(Disk::with(Vec::new()), PathBuf::new(), settings(false), &stored).unwrap();
+        let layers = Arc::new(Layers::on(tree));
+        let mut model = BTreeMap::from_iter(stored);
+        let mut views = Vec::new();
+        for step in 0..80 {
+            let key = all[random.usize(..40)].0.clone();
+            let op = if random.u8(..4) == 0 {
+                model.insert(key.clone(), step.to_string().into());
+                WriteOp::Put(key, step.to_string().into())
+            } else {
+                model.remove(&key);
+                WriteOp::Delete(key)
+            };
+            layers.recent.write().unwrap().add(WriteBatch { ops: vec![op] });
+            views.push((View::of(layers.clone()), model.clone()));
+            for (view, model) in [&views[step], &views[random.usize(..=step)]] {
+                let start = Bound::Included(&all[random.usize(..25)].0[..]);
+                let range = KeyRange { start, end: Bound::Excluded(&all[random.usize(15..40)].0[..]) };
+                let limit = random.usize(1..20);
+                let mut expected: Vec<_> = model.clone().into_iter().filter(|(key, _)| range.contains(key)).collect();
+                for direction in [Direction::Forward, Direction::Backward] {
+                    let found = view.scan(range, limit, direction).unwrap();
+                    assert!(found.iter().eq(expected.iter().take(limit)), "seed {seed}, step {step}");
+                    expected.reverse();
+                }
+            }
+        }
+    }
 }
