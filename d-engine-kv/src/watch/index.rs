@@ -6,13 +6,11 @@ use bytes::Bytes;
 use d_engine_core::command::KeySpan;
 use hashbrown::HashMap;
 
-use crate::format::layout::store_key;
-
 /// Looks up watchers of single keys and prefixes in hash maps, and scans the watchers of other ranges linearly.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     keys: HashMap<Bytes, Vec<u64>>,
-    /// Grouped by the length of the prefix as a store key. There are few distinct lengths.
+    /// Grouped by the length of the prefix. There are few distinct lengths.
     prefixes: BTreeMap<usize, HashMap<Bytes, Vec<u64>>>,
     ranges: BTreeMap<u64, KeySpan>,
 }
@@ -20,10 +18,9 @@ pub(crate) struct Index {
 impl Index {
     pub(crate) fn insert(&mut self, id: u64, span: &KeySpan) {
         if let Some(key) = span.single_key() {
-            self.keys.entry(store_key(key)).or_default().push(id);
+            self.keys.entry(key.clone()).or_default().push(id);
         } else if let Some(prefix) = span.as_prefix() {
-            let prefix = store_key(prefix);
-            self.prefixes.entry(prefix.len()).or_default().entry(prefix).or_default().push(id);
+            self.prefixes.entry(prefix.len()).or_default().entry(prefix.clone()).or_default().push(id);
         } else {
             self.ranges.insert(id, span.clone());
         }
@@ -31,11 +28,10 @@ impl Index {
 
     pub(crate) fn remove(&mut self, id: u64, span: &KeySpan) {
         if let Some(key) = span.single_key() {
-            remove_from(&mut self.keys, &store_key(key), id);
+            remove_from(&mut self.keys, key, id);
         } else if let Some(prefix) = span.as_prefix() {
-            let prefix = store_key(prefix);
             if let Some(of_length) = self.prefixes.get_mut(&prefix.len()) {
-                remove_from(of_length, &prefix, id);
+                remove_from(of_length, prefix, id);
                 if of_length.is_empty() {
                     self.prefixes.remove(&prefix.len());
                 }
@@ -45,7 +41,16 @@ impl Index {
         }
     }
 
-    /// Calls `f` for each watcher of `key`, which is a store key.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.keys.is_empty() && self.prefixes.is_empty() && self.ranges.is_empty()
+    }
+
+    /// The approximate cost of [`each`](Self::each), as a multiple of its minimum.
+    pub(crate) fn lookup_cost(&self) -> usize {
+        1 + (self.prefixes.len() + self.ranges.len()) / 16
+    }
+
+    /// Calls `f` for each watcher of a user key.
     pub(crate) fn each(&self, key: &[u8], mut f: impl FnMut(u64)) {
         let mut found = |ids: Option<&Vec<u64>>| ids.into_iter().flatten().for_each(|id| f(*id));
         found(self.keys.get(key));
@@ -53,7 +58,7 @@ impl Index {
             found(prefixes.get(&key[..*len]));
         }
         for (id, span) in &self.ranges {
-            if span.contains(&key[1..]) {
+            if span.contains(key) {
                 f(*id);
             }
         }
@@ -89,7 +94,7 @@ mod tests {
         }
         let found = |index: &Index, key: &str| {
             let mut ids = Vec::new();
-            index.each(&store_key(key.as_bytes()), |id| ids.push(id));
+            index.each(key.as_bytes(), |id| ids.push(id));
             ids.sort_unstable();
             ids
         };
@@ -100,6 +105,6 @@ mod tests {
             index.remove(id, span);
         }
         assert_eq!(found(&index, "ab"), []);
-        assert!(index.keys.is_empty() && index.prefixes.is_empty() && index.ranges.is_empty());
+        assert!(index.is_empty());
     }
 }

@@ -1,4 +1,6 @@
-//! The thread that delivers changes to watchers.
+//! The thread that delivers changes to watchers. Those that are caught up come first.
+
+mod catch_up;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +15,7 @@ use hashbrown::HashMap;
 
 use super::history::Wanted;
 use super::index::Index;
-use super::{Arrival, ProgressRequest, Shared, stored};
+use super::{Arrival, ProgressRequest, Shared};
 use crate::format::layout::user_key;
 use crate::format::record::Record;
 use crate::history::change::Change;
@@ -23,6 +25,8 @@ const MESSAGE_BYTES: usize = 1 << 20;
 /// Bounds on the changes that a watcher reads from the store in one turn. The step shrinks when its sink fills up.
 const STORE_STEP_MIN: usize = 16;
 const STORE_STEP_MAX: usize = 1_024;
+/// Under overload, new and lagging watchers get a turn after this many changes have been matched or delivered to the others.
+const LIVE_WORK_MAX: usize = 1 << 16;
 
 struct Watcher {
     span: KeySpan,
@@ -30,7 +34,7 @@ struct Watcher {
     prev: bool,
     progress: bool,
     sink: Box<dyn WatchSink>,
-    /// The number of the first change that it has not seen. Valid only while it is behind.
+    /// The number of the first change that it has not seen. It is not advanced while the watcher is caught up.
     number: u64,
     /// It is so far behind that it reads from the store, starting at the revision after `seen`.
     in_store: bool,
@@ -44,6 +48,20 @@ struct Watcher {
     sent: u64,
     /// The last message contained only part of its revision.
     is_within_revision: bool,
+    activity: Activity,
+    /// The last step of catching up that served it, or during which it arrived.
+    served_at: u64,
+}
+
+/// What a lagging watcher is doing.
+#[derive(Clone, Copy, PartialEq)]
+enum Activity {
+    /// It waits for its turn.
+    Waiting,
+    /// The current step serves it.
+    Reading,
+    /// Its sink had no room for its next change. The sink wakes this thread when it has.
+    Blocked,
 }
 
 /// The outcome of sending a message.
@@ -71,6 +89,8 @@ struct Thread<'a> {
     prevs: usize,
     /// A scratch buffer for the watchers of one change. Empty between uses.
     concerned: Vec<u64>,
+    /// The number of steps that lagging watchers have taken.
+    steps: u64,
 }
 
 /// Caches the encoded message for a single change, without and with its previous record, so that watchers can share it.
@@ -92,6 +112,7 @@ pub(super) fn run(shared: &Arc<Shared>) {
         behind: BTreeSet::new(),
         prevs: 0,
         concerned: Vec::new(),
+        steps: 0,
     };
     thread.serve();
     thread.end_all();
@@ -117,24 +138,28 @@ impl Thread<'_> {
                 state.waits = true;
                 state = unpoisoned(self.shared.news.wait(state));
             }
-            if let Some((watch, sink)) = state.unplaced.pop() {
-                let may_read = !state.stop;
-                drop(state);
-                self.shared.place(watch, sink, may_read);
-                continue;
-            }
+            let unplaced = std::mem::take(&mut state.unplaced);
             if state.stop {
                 // Register new watchers, so that they are notified of the stop too.
                 let arrived = std::mem::take(&mut state.arrived);
                 state.history.want(Wanted::NOTHING);
                 drop(state);
+                unplaced.into_iter().for_each(|(watch, sink)| self.shared.place(watch, sink, false));
                 arrived.into_iter().for_each(|arrival| self.welcome(arrival));
                 return;
             }
             state.woken = false;
             progress_requests.append(&mut state.progress_requests);
+            let progress = std::mem::take(&mut state.progress);
+            let end_all = std::mem::take(&mut state.end_all);
+            for (watch, sink) in unplaced {
+                let may_read = !state.stop;
+                drop(state);
+                self.shared.place(watch, sink, may_read);
+                self.advance();
+                state = self.shared.lock();
+            }
             let arrived = std::mem::take(&mut state.arrived);
-            let (progress, end_all) = (std::mem::take(&mut state.progress), std::mem::take(&mut state.end_all));
             drop(state);
             arrived.into_iter().for_each(|arrival| self.welcome(arrival));
             if end_all {
@@ -194,230 +219,110 @@ impl Thread<'_> {
             seen: sent,
             sent,
             is_within_revision: false,
+            activity: Activity::Waiting,
+            served_at: self.steps,
         };
         self.watchers.insert(id, watcher);
         self.behind.insert(id);
     }
 
-    /// Delivers the next changes to the watchers that are caught up. Returns whether there were any.
+    /// Delivers the changes that have been published so far to the watchers that are caught up. Returns whether there were any.
     fn advance(&mut self) -> bool {
-        let state = self.shared.lock();
-        let history = &state.history;
-        if self.number < history.first() {
-            // The history has evicted changes that this thread never read, so each watcher must catch up individually.
-            let (first, first_revision) = (history.first(), history.first_revision());
+        let start = self.number;
+        let mut index = std::mem::take(&mut self.index);
+        let mut end = u64::MAX;
+        let mut work = 0;
+        while self.number < end && work < LIVE_WORK_MAX {
+            let state = self.shared.lock();
+            let history = &state.history;
+            end = end.min(history.end());
+            if self.number < history.first() {
+                // The history has evicted changes that this thread never read, so all watchers must catch up.
+                let number = std::mem::replace(&mut self.number, history.first());
+                let seen = std::mem::replace(&mut self.revision, history.first_revision() - 1);
+                drop(state);
+                let all: Vec<_> = self.watchers.keys().copied().filter(|id| !self.behind.contains(id)).collect();
+                all.into_iter().for_each(|id| self.fall_behind(&mut index, id, number, seen, Activity::Waiting));
+                break;
+            }
+            let Some(part) = history.read(self.number) else { break };
             drop(state);
-            let (number, seen) = (self.number, self.revision);
-            let all: Vec<_> = self.watchers.keys().copied().filter(|id| !self.behind.contains(id)).collect();
-            all.into_iter().for_each(|id| self.fall_behind(id, number, seen));
-            (self.number, self.revision) = (first, first_revision - 1);
-            return true;
+            for group in part.changes().chunk_by(|left, right| left.revision == right.revision) {
+                work += group.len() + self.hand_out(&mut index, self.number, group, usize::MAX);
+                self.number += group.len() as u64;
+                self.revision = group[0].revision;
+            }
         }
-        let part = history.read(self.number);
-        drop(state);
-        let Some(part) = part else { return false };
-        let mut rest = part.changes();
-        while let Some(first) = rest.first() {
-            let len = rest.iter().take_while(|change| change.revision == first.revision).count();
-            let (group, behind) = rest.split_at(len);
-            self.hand_out(self.number, group);
-            self.number += len as u64;
-            self.revision = first.revision;
-            rest = behind;
-        }
-        true
+        self.index = index;
+        self.number != start
     }
 
-    /// Delivers the changes of one revision, numbered from `number`, to the watchers of their keys.
-    fn hand_out(&mut self, number: u64, group: &[Change]) {
+    /// Delivers the changes of one revision, numbered from `number`, to their watchers in `index`, and returns the number of deliveries.
+    /// Watchers fall behind if that number would exceed `limit`, but at least one is served.
+    fn hand_out(&mut self, index: &mut Index, number: u64, group: &[Change], limit: usize) -> usize {
         // Most revisions are one change, and every watcher of that one change gets the same message.
         if let [change] = group {
             let mut concerned = std::mem::take(&mut self.concerned);
-            self.index.each(&change.key, |id| concerned.push(id));
+            index.each(&change.key[1..], |id| concerned.push(id));
+            let deliveries = concerned.len();
             let mut message = SameMessage::default();
             for id in concerned.drain(..) {
-                self.hand_to(id, &[(number, change)], &mut message);
+                self.hand_to(index, id, &[(number, change)], &mut message);
             }
             self.concerned = concerned;
-            return;
+            return deliveries;
         }
         let mut concerned: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
+        let mut deliveries = 0;
         for (place, change) in group.iter().enumerate() {
-            self.index.each(&change.key, |id| concerned.entry(id).or_default().push(place));
+            index.each(&change.key[1..], |id| {
+                concerned.entry(id).or_default().push(place);
+                deliveries += 1;
+            });
+            while deliveries > limit
+                && concerned.len() > 1
+                && let Some((id, places)) = concerned.pop_last()
+            {
+                deliveries -= places.len();
+                self.fall_behind(index, id, number, change.revision - 1, Activity::Waiting);
+            }
         }
-        let mut messages: BTreeMap<usize, SameMessage> = BTreeMap::new();
+        let mut messages: BTreeMap<u64, SameMessage> = BTreeMap::new();
         for (id, places) in concerned {
-            let changes: Vec<_> = places.iter().map(|place| (number + *place as u64, &group[*place])).collect();
-            self.hand_to(id, &changes, messages.entry(places[0]).or_default());
+            let mut changes: Vec<_> = places.iter().map(|place| (number + *place as u64, &group[*place])).collect();
+            // A lagging watcher may already have a part of the revision.
+            let unseen = self.watchers[&id].number;
+            changes.retain(|(number, _)| *number >= unseen);
+            if let Some((first, _)) = changes.first() {
+                self.hand_to(index, id, &changes, messages.entry(*first).or_default());
+            }
         }
+        deliveries
     }
 
     /// Delivers changes of one revision to a watcher. For a single change, `message` may already hold the encoding.
-    fn hand_to(&mut self, id: u64, changes: &[(u64, &Change)], message: &mut SameMessage) {
+    fn hand_to(&mut self, index: &mut Index, id: u64, changes: &[(u64, &Change)], message: &mut SameMessage) {
         let Some(watcher) = self.watchers.get_mut(&id) else { return };
+        let revision = changes[0].1.revision;
         match watcher.tell(changes, false, message) {
             (Told::Yes, _) => {}
-            (Told::Later, number) => self.fall_behind(id, number, changes[0].1.revision - 1),
-            (Told::Never, _) => self.end_slow(id, changes[0].1.revision),
+            (Told::Later, number) => self.fall_behind(index, id, number, revision - 1, Activity::Blocked),
+            (Told::Never, _) => {
+                index.remove(id, &watcher.span);
+                self.end_slow(id, revision);
+            }
         }
     }
 
-    /// Marks a watcher as behind. It has seen everything up to revision `seen`, and catches up individually from `number`.
-    fn fall_behind(&mut self, id: u64, number: u64, seen: u64) {
+    /// Takes a watcher out of `index`. It has seen everything up to revision `seen`, and the changes before `number`.
+    fn fall_behind(&mut self, index: &mut Index, id: u64, number: u64, seen: u64, activity: Activity) {
         if let Some(watcher) = self.watchers.get_mut(&id) {
-            (watcher.number, watcher.seen) = (number, seen);
-            self.index.remove(id, &watcher.span);
+            watcher.number = watcher.number.max(number);
+            watcher.seen = seen;
+            watcher.activity = activity;
+            index.remove(id, &watcher.span);
             self.behind.insert(id);
         }
-    }
-
-    /// Advances each lagging watcher by one step. Returns whether any of them can continue immediately.
-    fn catch_up(&mut self) -> bool {
-        let mut moved = false;
-        let ids: Vec<_> = self.behind.iter().copied().collect();
-        for id in ids {
-            moved |= self.catch_up_one(id);
-        }
-        moved
-    }
-
-    fn catch_up_one(&mut self, id: u64) -> bool {
-        let Some(watcher) = self.watchers.get_mut(&id) else { return false };
-        if watcher.in_store {
-            return self.catch_up_from_store(id);
-        }
-        let state = self.shared.lock();
-        let history = &state.history;
-        if watcher.number < history.first() {
-            let (first, next) = (history.first(), watcher.next_revision());
-            if history.has_all(&watcher.span, next) {
-                // No evicted change affects this watcher, so it skips to the first retained change.
-                (watcher.number, watcher.seen) = (first, history.first_revision() - 1);
-                return true;
-            }
-            let end = if history.was_reset_behind(watcher.number) {
-                WatchEnd::Compacted { first_revision: history.first_revision() }
-            } else {
-                WatchEnd::Slow { next_revision: next }
-            };
-            drop(state);
-            let Ok(stored_from) = self.shared.stored_from() else {
-                self.end_slow(id, next);
-                return true;
-            };
-            if stored_from.is_some_and(|first| first <= next || self.shared.holds.is_held(next - 1)) {
-                if watcher.is_within_revision {
-                    // The store would repeat the part that was sent. After `Slow`, the reader discards it and restarts
-                    // the revision.
-                    self.end_slow(id, next);
-                    return true;
-                }
-                watcher.in_store = true;
-                return true;
-            }
-            match self.shared.unchanged_until(&watcher.span, next) {
-                Ok(Some(number)) => watcher.number = number,
-                Ok(None) => self.end(id, end),
-                Err(_) => self.end_slow(id, next),
-            }
-            return true;
-        }
-        // Stop at the position of the caught-up watchers, which is a revision boundary, and rejoin them there.
-        let Some(left) = self.number.checked_sub(watcher.number) else { return false };
-        let part = if left > 0 { history.read(watcher.number) } else { None };
-        drop(state);
-        let part = part.as_ref().map_or(&[][..], |part| part.changes());
-        let part = &part[..part.len().min(usize::try_from(left).unwrap_or(usize::MAX))];
-        let next = watcher.number + part.len() as u64;
-        let numbered = (watcher.number..).zip(part);
-        let changes: Vec<_> = numbered.filter(|(_, change)| watcher.wants(change)).collect();
-        let mut rest = &changes[..];
-        while let Some((_, first)) = rest.first() {
-            let revision = first.revision;
-            let len = rest.partition_point(|(_, change)| change.revision == revision);
-            let (group, behind) = rest.split_at(len);
-            match watcher.tell(group, false, &mut SameMessage::default()) {
-                (Told::Yes, _) => rest = behind,
-                (Told::Later, number) => {
-                    let moved = watcher.number != number;
-                    (watcher.number, watcher.seen) = (number, revision - 1);
-                    // The sink wakes this thread when it has room again.
-                    return moved && watcher.sink.is_ready();
-                }
-                (Told::Never, _) => {
-                    self.end_slow(id, revision);
-                    return true;
-                }
-            }
-        }
-        if let Some(last) = part.last() {
-            (watcher.number, watcher.seen) = (next, last.revision);
-        }
-        if next == self.number {
-            self.index.insert(id, &watcher.span);
-            self.behind.remove(&id);
-            return false;
-        }
-        true
-    }
-
-    /// Advances a watcher by one step through the store's history. Returns whether it can continue immediately.
-    fn catch_up_from_store(&mut self, id: u64) -> bool {
-        let Some(watcher) = self.watchers.get_mut(&id) else { return false };
-        if !watcher.sink.is_ready() {
-            return false;
-        }
-        let next = watcher.next_revision();
-        let published = {
-            let history = &mut self.shared.lock().history;
-            if !watcher.is_within_revision
-                && let Ok(number) = history.place(&watcher.span, next, watcher.prev)
-            {
-                history.want_also(number, watcher.prev);
-                watcher.rest = None;
-                (watcher.number, watcher.seen, watcher.in_store) = (number, next - 1, false);
-                return true;
-            }
-            history.revision()
-        };
-        let Some(store) = self.shared.store.upgrade() else { return false };
-        // The store may be ahead of the buffer, which would deliver the later revisions a second time.
-        let (revisions, rest) = (next..=published, watcher.rest.take());
-        let pages = match stored::read(&*store, &self.shared.holds, &watcher.span, revisions, rest, watcher.step) {
-            Ok(Some(pages)) => pages,
-            Ok(None) => {
-                let Ok(stored_from) = self.shared.stored_from() else {
-                    self.end_slow(id, next);
-                    return true;
-                };
-                let first_revision = stored_from.unwrap_or_else(|| self.shared.lock().history.first_revision());
-                self.end(id, WatchEnd::Compacted { first_revision });
-                return true;
-            }
-            Err(_) => {
-                // Another node may have what this one cannot read.
-                self.end_slow(id, next);
-                return true;
-            }
-        };
-        for page in &pages {
-            let changes: Vec<_> = page.changes.iter().map(|(offset, change)| (*offset, change)).collect();
-            let (told, unsent) = watcher.tell(&changes, page.next.is_some(), &mut SameMessage::default());
-            if told == Told::Never {
-                self.end_slow(id, page.revision);
-                return true;
-            }
-            let offset = if told == Told::Later { Some(unsent) } else { page.next };
-            watcher.rest = offset.map(|offset| page.keys.slice(offset as usize..));
-            watcher.seen = page.revision - u64::from(offset.is_some());
-            if told == Told::Later {
-                watcher.step = (watcher.step / 4).max(STORE_STEP_MIN);
-                // The sink wakes this thread when it has room again.
-                return false;
-            }
-        }
-        watcher.step = (watcher.step * 4).min(STORE_STEP_MAX);
-        !pages.is_empty()
     }
 
     /// Cancels every watcher, because the node has stopped serving.
@@ -480,10 +385,6 @@ impl Thread<'_> {
 }
 
 impl Watcher {
-    fn wants(&self, change: &Change) -> bool {
-        change.revision >= self.from_revision && self.span.contains(&change.key[1..])
-    }
-
     /// The first revision that it may not have seen completely.
     fn next_revision(&self) -> u64 {
         self.from_revision.max(self.seen + 1)

@@ -20,4 +20,5 @@ mod snapshot;
 mod support;
 mod undo_log;
 mod watch;
+mod watch_catch_up;
 mod watch_history;
