@@ -22,6 +22,7 @@ use crate::apply::writer::Writer;
 use crate::format::cluster_label;
 use crate::format::layout::Bookkeeping;
 use crate::history::past::HistoryLayout;
+use crate::leases::clock::LeaseClock;
 use crate::leases::size::is_small;
 use crate::read::digest;
 use crate::read::reads::Reads;
@@ -72,7 +73,8 @@ impl KvStateMachine {
         let book = Bookkeeping::open(&Present(&*store))?;
         let undo = Arc::default();
         let store = Arc::new(stack::wrap(store, Arc::clone(&undo))?);
-        let tables = Tables::load(&Present(&*store))?;
+        let mut tables = Tables::load(&Present(&*store))?;
+        let lease_clock = Mutex::new(LeaseClock::new(&mut tables.leases));
         let (saved_keys, saved_records) = saved::load(&Present(&*store))?;
         let access = Arc::new(AccessControl::default());
         tables.access.show(&access);
@@ -88,7 +90,7 @@ impl KvStateMachine {
                 store,
                 history_layout: HistoryLayout::ByKey,
                 reads,
-                lease_clock: Mutex::default(),
+                lease_clock,
                 watches,
                 access,
                 handler: None,

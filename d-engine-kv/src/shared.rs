@@ -7,12 +7,13 @@ use d_engine_core::sync::lock;
 use d_engine_core::{KvAnswer, KvQuery, LogId, Result};
 
 use crate::app::{self, Attached, Handler};
+use crate::format::layout::Bookkeeping;
 use crate::history::past::HistoryLayout;
 use crate::leases::clock::LeaseClock;
-use crate::read::query::answer;
+use crate::read::query::{answer, lease};
 use crate::read::reads::Reads;
 use crate::store::deferred_delete::SweptStore;
-use crate::store::scan::Present;
+use crate::store::scan::{Present, read_view};
 use crate::tables::Tables;
 use crate::watch::Watches;
 
@@ -34,21 +35,27 @@ impl Shared {
         if let KvQuery::Get { key } = query {
             return self.reads.get_record(key);
         }
+        if let KvQuery::Lease { id, keys } = query {
+            return self.describe_lease(*id, *keys);
+        }
         let handler = self.handler.as_deref();
         if let Some(answer) = app::answer_without_state(query, handler, || self.app.active_version()) {
             return Ok((answer, self.last_applied()));
         }
-        let (mut answer, last_applied) = self.reads.in_view(query, |view, book| match query {
+        self.reads.in_view(query, |view, book| match query {
             KvQuery::App { app, query } => app::answer(view, book.revision, handler, app, Some(query)),
             KvQuery::AppStatus { app } => app::answer(view, book.revision, handler, app, None),
             _ => answer(view, book, query, &self.reads.paging, self.history_layout),
-        })?;
-        if let KvAnswer::Lease { lease: Some(lease), .. } = &mut answer
-            && let Some(remaining_ms) = lock(&self.lease_clock).remaining_ms(lease.id)
-        {
-            lease.remaining_ms = remaining_ms;
-        }
-        Ok((answer, last_applied))
+        })
+    }
+
+    fn describe_lease(&self, id: u64, keys: bool) -> Result<(KvAnswer, LogId)> {
+        let (found, book) = read_view(&*self.store, |view| Ok((lease(view, id, keys)?, Bookkeeping::load(view)?)))?;
+        let lease = found.map(|(mut lease, stored)| {
+            lease.remaining_ms = lock(&self.lease_clock).remaining_ms(id, &stored);
+            lease
+        });
+        Ok((KvAnswer::Lease { lease, revision: book.revision }, book.last_applied))
     }
 
     pub(crate) fn last_applied(&self) -> LogId {
@@ -63,15 +70,10 @@ impl Shared {
         }
     }
 
-    /// Updates the leader's lease clock with the leases that were granted, renewed or removed.
-    pub(crate) fn restart_leases(&self, tables: &mut Tables) {
-        let restarted = tables.leases.take_restarted();
-        if restarted.is_empty() {
-            return;
-        }
-        let mut clock = lock(&self.lease_clock);
-        for id in restarted {
-            clock.restart(id, tables.leases.get(id));
+    /// Passes the changes to leases on to their clock.
+    pub(crate) fn update_lease_clock(&self, tables: &mut Tables) {
+        if tables.leases.has_news() {
+            lock(&self.lease_clock).update(&mut tables.leases);
         }
     }
 }

@@ -72,7 +72,7 @@ impl Ticker {
         let mut lease_clock = lock(&shared.lease_clock);
         match (leads, lease_clock.leads()) {
             // Stale tables could give a lease the wrong expiry time, so wait until the next chunk reloads them.
-            (true, false) if !live.stale => lease_clock.begin(now, live.tables.leases.iter()),
+            (true, _) if !live.stale => lease_clock.lead(now, &live.tables.leases),
             (false, true) => {
                 lease_clock.end();
                 clocks.sessions = IdleClock::default();

@@ -20,6 +20,7 @@ use crate::history::deferred::Deferred;
 use crate::history::holds::Holds;
 use crate::history::in_place::defer_copies;
 use crate::history::retention::Retention;
+use crate::leases::clock::LeaseClock;
 use crate::shared::Shared;
 use crate::store::scan::Present;
 use crate::store::staging::{self, Stage};
@@ -220,7 +221,7 @@ impl Writer {
                 size.written(before.revision, &evaluated.book, &evaluated.changes, &evaluated.deferred);
                 size.note_longest_read(evaluated.longest_read);
             }
-            shared.restart_leases(&mut live.tables);
+            shared.update_lease_clock(&mut live.tables);
             if live.tables.settings.jump != jump_before
                 && let Some(Jump::To(revision)) = live.tables.settings.jump
             {
@@ -290,10 +291,12 @@ impl Writer {
         live.is_labelled = false;
         live.saved_history.clear();
         lock(&self.unreported).clear();
-        lock(&shared.lease_clock).end();
+        // The new state may come from another log, whose entries have other ages.
+        *lock(&shared.lease_clock) = LeaseClock::default();
         shared.watches.reset(book.revision);
         live.tables = Tables::load(&Present(&*shared.store))?;
         live.tables.access.show(&shared.access);
+        shared.update_lease_clock(&mut live.tables);
         shared.reads.paging.clear();
         if let Some(size) = &self.records_size {
             *lock(size) = RecordsSize::unknown(&book);

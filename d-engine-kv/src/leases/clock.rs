@@ -2,137 +2,143 @@
 //!
 //! It changes no state itself: an expiry goes through the log as a command, which has no effect if the lease has been
 //! renewed since. A new or renewed lease counts from the first tick after its entry was applied, and a new leader
-//! starts from the last remaining time in the log. So no lease expires early, and each leader change delays expiry by
-//! at most the time since the remaining time was last logged.
+//! starts from the remaining time that the checkpoints in the log prove. So no lease expires early, and each leader change
+//! delays expiry only by the time that they do not cover.
+//!
+//! Times are in milliseconds. The start of a countdown is rounded up, and the present is rounded down.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use d_engine_core::KvCommand;
 use d_engine_core::command::{LeaseMark, LeaseTime};
 
-use crate::leases::table::Lease;
+use crate::leases::ages::Ages;
+use crate::leases::checkpoints::{Checkpoints, Started};
+use crate::leases::table::{Lease, Leases};
 
-/// How often the time left of a lease that lasts longer than this is written to the log.
-const NOTE_INTERVAL: Duration = Duration::from_secs(60);
-/// After this time a proposal that has not been applied is taken for lost, and made again.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// A lease with at most this TTL has no checkpoints. A new leader restarts it, so that its holder has time to reconnect.
+const SHORT_TTL_MAX_MS: u64 = 60_000;
+/// An expiry that has not been applied after this time is proposed again.
+const RETRY_AFTER_MS: u64 = 1_000;
 /// After a longer gap between two ticks than this, the clock ends nothing at first: keep-alives may have waited meanwhile. They
 /// have been applied by the next tick, however long that took.
-const GAP_MAX: Duration = Duration::from_millis(500);
+const GAP_MAX_MS: u64 = 500;
 
 /// How many leases one expiry names, at first and at least: it is halved while proposals are lost, because one may be larger
 /// than the node takes.
 const EXPIRY_LEN: (usize, usize) = (16_384, 1_024);
 /// An expiry names no further leases once they have this many keys, because other writes wait while those are deleted.
 const EXPIRY_KEYS_MAX: u64 = 16_384;
-/// How many leases one note names.
-const NOTE_LEN: usize = 2_048;
+/// The maximum number of checkpoints in one command.
+const CHECKPOINT_LEN: usize = 2_048;
+/// A new leader takes over this many leases per tick, because writes wait meanwhile.
+const TAKEOVER_LEN: usize = 16_384;
+
+/// What one replica knows about the remaining time of leases.
+#[derive(Debug, Default)]
+pub(crate) struct LeaseClock {
+    ages: Ages,
+    /// `None` unless this node is the leader.
+    leader: Option<Countdowns>,
+}
+
+#[derive(Debug)]
+struct Countdowns {
+    now_ms: u64,
+    /// Nothing was ended at the last tick.
+    has_listened: bool,
+    /// `None` once every lease is in `counts` or `fresh`.
+    takeover: Option<Takeover>,
+    /// Not a hash map, whose growth would stall a tick.
+    counts: BTreeMap<u64, Count>,
+    /// The leases whose countdown starts with the next tick.
+    fresh: BTreeMap<u64, Lease>,
+    /// The others, by the time at which to propose their expiry.
+    ends: BTreeSet<(u64, u64)>,
+    /// The leases that are due but may not expire yet. They are not in `ends`, so that they do not delay the others.
+    postponed: BTreeSet<u64>,
+    checkpoints: Checkpoints,
+    expiry_len: usize,
+}
+
+/// A new leader's pass over the existing leases.
+#[derive(Debug)]
+struct Takeover {
+    next_id: u64,
+    /// The time from which they count. It must follow every checkpoint; `None` stands for the next tick.
+    since_ms: Option<u64>,
+}
 
 /// One lease on the leader.
 #[derive(Debug)]
 struct Count {
     began: u64,
-    /// What was left when the count began.
-    remaining: Duration,
-    /// When it ends; `None`: the count begins with the next tick.
-    end: Option<Duration>,
-    /// Where it stands in `ends`.
-    due: Duration,
-    /// Its expiry was proposed.
-    proposed: bool,
-    /// Where it stands in `notes`.
-    note: Option<Duration>,
-}
-
-/// Empty unless this node leads.
-#[derive(Debug)]
-pub(crate) struct LeaseClock {
-    leads: bool,
-    now: Duration,
-    /// Nothing was ended at the last tick.
-    has_listened: bool,
-    counts: HashMap<u64, Count>,
-    /// Leases whose count has not begun.
-    fresh: Vec<u64>,
-    /// The others by the time at which to look at them.
-    ends: BTreeSet<(Duration, u64)>,
-    /// Those that last long by the time at which to tell the log what is left.
-    notes: BTreeSet<(Duration, u64)>,
-    /// The leases that are due but may not expire yet. They are not in `ends`, so that they do not delay the others.
-    postponed: BTreeSet<u64>,
-    expiry_len: usize,
-}
-
-impl Default for LeaseClock {
-    fn default() -> Self {
-        Self {
-            leads: false,
-            now: Duration::ZERO,
-            has_listened: false,
-            counts: HashMap::new(),
-            fresh: Vec::new(),
-            ends: BTreeSet::new(),
-            notes: BTreeSet::new(),
-            postponed: BTreeSet::new(),
-            expiry_len: EXPIRY_LEN.0,
-        }
-    }
+    ttl_ms: u64,
+    end_ms: u64,
+    /// Its position in `ends`. It is later than `end_ms` once its expiry has been proposed.
+    due_ms: u64,
 }
 
 impl LeaseClock {
-    pub(crate) const fn leads(&self) -> bool {
-        self.leads
+    /// Creates a follower's clock for leases that have just been loaded.
+    pub(crate) fn new(leases: &mut Leases) -> Self {
+        Self { ages: leases.take_ages(), leader: None }
     }
 
-    /// This node begins to lead: every lease has what the log said last.
-    pub(crate) fn begin<'a>(&mut self, now: Duration, leases: impl Iterator<Item = (u64, &'a Lease)>) {
-        self.end();
-        self.leads = true;
-        self.now = now;
-        for (id, lease) in leases {
-            self.restart(id, Some(lease));
+    pub(crate) const fn leads(&self) -> bool {
+        self.leader.is_some()
+    }
+
+    /// Tells the clock that this node is the leader, and takes over some of the existing leases.
+    pub(crate) fn lead(&mut self, now: Duration, leases: &Leases) {
+        let leader = self.leader.get_or_insert_with(|| Countdowns::new(rounded_down(now)));
+        let Some(Takeover { next_id, since_ms }) = leader.takeover else { return };
+        let since_ms = since_ms.unwrap_or(rounded_up(now));
+        let mut rest = leases.iter_from(next_id);
+        for (id, lease) in rest.by_ref().take(TAKEOVER_LEN) {
+            if !leader.counts.contains_key(&id) && !leader.fresh.contains_key(&id) {
+                leader.start(id, lease, since_ms, logged_ms(&self.ages, lease));
+            }
         }
-        self.begin_counts();
+        leader.takeover = rest.next().map(|(next_id, _)| Takeover { next_id, since_ms: Some(since_ms) });
     }
 
     /// This node is no longer the leader.
     pub(crate) fn end(&mut self) {
-        *self = Self::default();
+        self.leader = None;
     }
 
-    /// A lease has begun, was renewed, or (`None`) has ended.
-    pub(crate) fn restart(&mut self, id: u64, lease: Option<&Lease>) {
-        if !self.leads {
-            return;
-        }
-        if let Some(count) = self.counts.remove(&id) {
-            self.ends.remove(&(count.due, id));
-            self.postponed.remove(&id);
-            if let Some(note) = count.note {
-                self.notes.remove(&(note, id));
+    /// Follows the grants, renewals, removals and checkpoints of a chunk.
+    pub(crate) fn update(&mut self, leases: &mut Leases) {
+        let ages = leases.take_ages();
+        let restarted = leases.take_restarted();
+        if let Some(leader) = &mut self.leader {
+            if let Some(takeover) = leader.takeover.as_mut().filter(|_| !ages.is_empty()) {
+                // Another node may have led between two ticks, and its time must not count twice.
+                takeover.since_ms = None;
             }
+            restarted.into_iter().for_each(|id| leader.restart(id, leases.get(id)));
         }
-        if let Some(lease) = lease {
-            let remaining = Duration::from_millis(lease.remaining_ms);
-            let count =
-                Count { began: lease.began, remaining, end: None, due: Duration::ZERO, proposed: false, note: None };
-            self.counts.insert(id, count);
-            self.fresh.push(id);
-        }
+        self.ages.merge(ages);
     }
 
-    /// What is left of a lease, in milliseconds, if this node leads.
-    pub(crate) fn remaining_ms(&self, id: u64) -> Option<u64> {
-        let count = self.counts.get(&id)?;
-        let remaining = count.end.map_or(count.remaining, |end| end.saturating_sub(self.now));
-        Some(u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX))
+    /// The remaining time of a lease. Only the leader counts the time since the last checkpoint.
+    pub(crate) fn remaining_ms(&self, id: u64, lease: &Lease) -> u64 {
+        let logged_ms = logged_ms(&self.ages, lease);
+        let counted_ms = self.leader.as_ref().and_then(|leader| {
+            let count = leader.counts.get(&id).filter(|count| count.began == lease.began)?;
+            Some(count.end_ms.saturating_sub(leader.now_ms))
+        });
+        counted_ms.map_or(logged_ms, |counted_ms| counted_ms.min(logged_ms))
     }
 
     /// Makes the postponed leases due again.
     pub(crate) fn resume_postponed(&mut self) {
-        for id in std::mem::take(&mut self.postponed) {
-            self.ends.extend(self.counts.get(&id).map(|count| (count.due, id)));
+        let Some(leader) = &mut self.leader else { return };
+        // No more than one expiry can name, so that the work per tick is bounded.
+        for id in std::iter::from_fn(|| leader.postponed.pop_first()).take(EXPIRY_LEN.0) {
+            leader.ends.extend(leader.counts.get(&id).map(|count| (count.due_ms, id)));
         }
     }
 
@@ -144,60 +150,81 @@ impl LeaseClock {
         keys_of: &dyn Fn(u64) -> u64,
         may_expire: &dyn Fn(u64) -> bool,
     ) -> Vec<KvCommand> {
-        if !self.leads {
-            return Vec::new();
+        let Some(leader) = &mut self.leader else { return Vec::new() };
+        let gap_ms = rounded_down(now).saturating_sub(leader.now_ms);
+        leader.now_ms += gap_ms;
+        for (id, lease) in std::mem::take(&mut leader.fresh) {
+            leader.start(id, &lease, rounded_up(now).max(leader.now_ms), lease.remaining_ms);
         }
-        let gap = now.saturating_sub(self.now);
-        self.now = self.now.max(now);
-        self.begin_counts();
-        let mut commands = Vec::new();
-        self.has_listened = gap > GAP_MAX && !self.has_listened;
-        if !self.has_listened
-            && let Some(expire) = self.expire(keys_of, may_expire)
-        {
-            commands.push(expire);
-        }
-        while let Some(note) = self.note() {
-            commands.push(note);
-        }
+        leader.has_listened = gap_ms > GAP_MAX_MS && !leader.has_listened;
+        let expiry = if leader.has_listened { None } else { leader.expire(keys_of, may_expire) };
+        // The checkpoints come first, because some replace those of the expiring leases.
+        let mut commands = if leader.takeover.is_none() { leader.checkpoint() } else { Vec::new() };
+        commands.extend(expiry);
         commands
     }
+}
 
-    /// Begins the counts that wait for a time behind the entry that restarted them.
-    fn begin_counts(&mut self) {
-        for id in std::mem::take(&mut self.fresh) {
-            // Not there: ended meanwhile. Counting already: named twice.
-            let Some(count) = self.counts.get_mut(&id).filter(|count| count.end.is_none()) else { continue };
-            let end = self.now.saturating_add(count.remaining);
-            (count.end, count.due) = (Some(end), end);
-            self.ends.insert((end, id));
-            if count.remaining > NOTE_INTERVAL {
-                let note = self.now + NOTE_INTERVAL;
-                count.note = Some(note);
-                self.notes.insert((note, id));
-            }
+impl Countdowns {
+    fn new(now_ms: u64) -> Self {
+        Self {
+            now_ms,
+            has_listened: false,
+            takeover: Some(Takeover { next_id: 0, since_ms: None }),
+            counts: BTreeMap::new(),
+            fresh: BTreeMap::new(),
+            ends: BTreeSet::new(),
+            postponed: BTreeSet::new(),
+            checkpoints: Checkpoints::new(now_ms),
+            expiry_len: EXPIRY_LEN.0,
         }
+    }
+
+    fn start(&mut self, id: u64, lease: &Lease, since_ms: u64, remaining_ms: u64) {
+        let end_ms = since_ms.saturating_add(remaining_ms);
+        let count = Count { began: lease.began, ttl_ms: lease.ttl_ms, end_ms, due_ms: end_ms };
+        if lease.ttl_ms > SHORT_TTL_MAX_MS {
+            self.checkpoints.insert(count.started(id), lease.age_ms() > 0 && lease.remaining_ms == remaining_ms);
+        }
+        self.ends.insert((end_ms, id));
+        self.counts.insert(id, count);
+    }
+
+    /// A lease was granted or renewed, or (`None`) has ended.
+    fn restart(&mut self, id: u64, lease: Option<&Lease>) {
+        if let Some(count) = self.counts.remove(&id) {
+            self.ends.remove(&(count.due_ms, id));
+            self.postponed.remove(&id);
+            self.checkpoints.remove(count.started(id));
+        }
+        match lease {
+            Some(lease) => self.fresh.insert(id, *lease),
+            None => self.fresh.remove(&id),
+        };
     }
 
     fn expire(&mut self, keys_of: &dyn Fn(u64) -> u64, may_expire: &dyn Fn(u64) -> bool) -> Option<KvCommand> {
         let mut leases = Vec::new();
-        let (mut lost, mut keys) = (false, 0);
-        while let Some((due, id)) = self.ends.first().copied()
-            && due <= self.now
+        let mut lost = false;
+        let mut keys = 0;
+        while let Some((due_ms, id)) = self.ends.first().copied()
+            && due_ms <= self.now_ms
             && leases.len() < self.expiry_len
             && keys < EXPIRY_KEYS_MAX
         {
             self.ends.pop_first();
             let Some(count) = self.counts.get_mut(&id) else { continue };
+            // Its record cannot show an age above its TTL.
+            self.checkpoints.remove(count.started(id));
             keys += keys_of(id);
             if !may_expire(id) {
                 self.postponed.insert(id);
                 continue;
             }
             leases.push(LeaseMark { id, began: count.began });
-            lost |= std::mem::replace(&mut count.proposed, true);
-            count.due = self.now + RETRY_AFTER;
-            self.ends.insert((count.due, id));
+            lost |= count.due_ms > count.end_ms;
+            count.due_ms = self.now_ms + RETRY_AFTER_MS;
+            self.ends.insert((count.due_ms, id));
         }
         if lost {
             self.expiry_len = (self.expiry_len / 2).max(EXPIRY_LEN.1);
@@ -206,27 +233,34 @@ impl LeaseClock {
         (!leases.is_empty()).then_some(KvCommand::LeaseExpire { leases })
     }
 
-    fn note(&mut self) -> Option<KvCommand> {
-        let mut leases = Vec::new();
-        while let Some((due, id)) = self.notes.first().copied()
-            && due <= self.now
-            && leases.len() < NOTE_LEN
-        {
-            self.notes.pop_first();
-            let Some(count) = self.counts.get_mut(&id) else { continue };
-            count.note = None;
-            let left = count.end.map_or(count.remaining, |end| end.saturating_sub(self.now));
-            if left.is_zero() {
-                continue;
-            }
-            // Rounded up: a lease never ends early.
-            let remaining_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).saturating_add(1);
-            leases.push(LeaseTime { mark: LeaseMark { id, began: count.began }, remaining_ms });
-            let next = self.now + NOTE_INTERVAL;
-            count.note = Some(next);
-            self.notes.insert((next, id));
-        }
-        leases.sort_unstable_by_key(|time| time.mark.id);
-        (!leases.is_empty()).then_some(KvCommand::LeaseCheckpoint { leases })
+    fn checkpoint(&mut self) -> Vec<KvCommand> {
+        let time = |mark: LeaseMark| {
+            let remaining_ms = self.counts.get(&mark.id)?.end_ms.saturating_sub(self.now_ms).max(1);
+            Some(LeaseTime { mark, remaining_ms })
+        };
+        let mut times: Vec<_> = self.checkpoints.due(self.now_ms).into_iter().filter_map(time).collect();
+        times.sort_unstable_by_key(|time| time.mark.id);
+        times.chunks(CHECKPOINT_LEN).map(|leases| KvCommand::LeaseCheckpoint { leases: leases.to_vec() }).collect()
     }
+}
+
+impl Count {
+    fn started(&self, id: u64) -> Started {
+        Started { at_ms: self.end_ms.wrapping_sub(self.ttl_ms).cast_signed(), began: self.began, id }
+    }
+}
+
+/// The remaining time of a lease according to its own checkpoint and those of younger leases.
+fn logged_ms(ages: &Ages, lease: &Lease) -> u64 {
+    let age_ms = if lease.ttl_ms > SHORT_TTL_MAX_MS { ages.of(lease.began) } else { 0 };
+    lease.remaining_ms.min(lease.ttl_ms.saturating_sub(age_ms))
+}
+
+/// Saturates far below the maximum, so that sums of times cannot overflow.
+fn rounded_down(time: Duration) -> u64 {
+    time.as_millis().min(1 << 62) as u64
+}
+
+fn rounded_up(time: Duration) -> u64 {
+    rounded_down(time.saturating_add(Duration::from_nanos(999_999)))
 }

@@ -1,5 +1,7 @@
 //! Leases: the replicated table, and the clock with which the leader expires them.
 
+mod ages;
+mod checkpoints;
 pub(crate) mod clock;
 pub(crate) mod size;
 pub(crate) mod table;

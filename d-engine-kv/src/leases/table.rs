@@ -1,6 +1,6 @@
 //! The replicated leases: an in-memory table that mirrors the store.
 //!
-//! This module does not track time. The leader's clock does (`lease_clock.rs`), and its decisions arrive through the log.
+//! This module does not track time. The leader's clock does (`clock.rs`), and its decisions arrive through the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,6 +9,7 @@ use d_engine_core::command::{KvReject, LeaseTime};
 use d_engine_core::{Error, Reader, Result, WriteBatch};
 
 use crate::format::layout::lease_key;
+use crate::leases::ages::Ages;
 
 const SUBJECT: &str = "lease record";
 const VERSION: u8 = 2;
@@ -35,6 +36,11 @@ pub(crate) struct Lease {
 impl Lease {
     pub(crate) fn new(ttl_ms: u64, owned: bool, began: u64) -> Self {
         Self { ttl_ms, remaining_ms: ttl_ms, renewals: 0, began, owned, keys: 0 }
+    }
+
+    /// How long ago the entry `began` was applied, at least.
+    pub(crate) fn age_ms(&self) -> u64 {
+        self.ttl_ms.saturating_sub(self.remaining_ms)
     }
 
     /// `version u8 = 2 | ttl u64 | remaining u64 | renewals u64 | began u64 | flags u8`, little-endian; flag bit 0: made by a
@@ -89,6 +95,8 @@ pub(crate) struct Leases {
     dirty: BTreeSet<u64>,
     /// Leases that were granted, renewed or ended since the leader's clock last asked.
     restarted: Vec<u64>,
+    /// What the checkpoints have shown that were loaded or applied since then.
+    ages: Ages,
     /// Owned ones that have lost their last key.
     emptied: Vec<u64>,
 }
@@ -103,7 +111,11 @@ impl Leases {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &Lease)> {
-        self.leases.iter().map(|(id, lease)| (*id, lease))
+        self.iter_from(0)
+    }
+
+    pub(crate) fn iter_from(&self, first: u64) -> impl Iterator<Item = (u64, &Lease)> {
+        self.leases.range(first..).map(|(id, lease)| (*id, lease))
     }
 
     pub(crate) fn expect(&self, id: u64) -> Result<(), KvReject> {
@@ -149,6 +161,7 @@ impl Leases {
         };
         // It only runs out: a note that came late does not give time back.
         lease.remaining_ms = lease.remaining_ms.min(time.remaining_ms);
+        self.ages.add(lease.began, lease.age_ms());
         self.dirty.insert(time.mark.id);
         true
     }
@@ -198,7 +211,9 @@ impl Leases {
     /// Takes in a lease that the store holds.
     pub(crate) fn load(&mut self, id: u64, record: &[u8]) -> Result<()> {
         let keys = self.leases.get(&id).map_or(0, |lease| lease.keys);
-        self.leases.insert(id, Lease { keys, ..Lease::decode(record)? });
+        let lease = Lease { keys, ..Lease::decode(record)? };
+        self.ages.add(lease.began, lease.age_ms());
+        self.leases.insert(id, lease);
         Ok(())
     }
 
@@ -225,6 +240,15 @@ impl Leases {
                 None => batch.delete(lease_key(id)),
             }
         }
+    }
+
+    /// Whether the clock has anything to take.
+    pub(crate) fn has_news(&self) -> bool {
+        !self.restarted.is_empty() || !self.ages.is_empty()
+    }
+
+    pub(super) fn take_ages(&mut self) -> Ages {
+        std::mem::take(&mut self.ages)
     }
 
     /// Which leases the leader's clock must look at again.

@@ -59,7 +59,7 @@ impl Paging {
     }
 }
 
-/// Answers `query`, which is not about one key, from `view`, to which `book` belongs.
+/// Answers `query`, which is not about one key or lease, from `view`, to which `book` belongs.
 pub(crate) fn answer(
     view: &dyn KvView,
     book: &Bookkeeping,
@@ -80,7 +80,6 @@ pub(crate) fn answer(
             })
         }
         KvQuery::Digest => Ok(KvAnswer::Digest { digest: digest(view, book)?, keys: book.keys, revision }),
-        KvQuery::Lease { id, keys } => Ok(KvAnswer::Lease { lease: lease(view, *id, *keys)?, revision }),
         KvQuery::LeasesIn { ids, spans } => leases_in(view, ids, spans, revision),
         KvQuery::Leases { after, limit } => leases(view, *after, *limit, revision),
         KvQuery::Advertised { node } => {
@@ -229,10 +228,10 @@ impl Page {
     }
 }
 
-/// A lease as the log has left it; what remains of it is the leader's clock's to say.
-fn lease(view: &dyn KvView, id: u64, keys: bool) -> Result<Option<KvLease>> {
+/// Returns the description of a lease and its record. The lease clock may know a shorter remaining time.
+pub(crate) fn lease(view: &dyn KvView, id: u64, keys: bool) -> Result<Option<(KvLease, Lease)>> {
     let Some(record) = view.get(&lease_key(id))? else { return Ok(None) };
-    let Lease { ttl_ms, remaining_ms, renewals, .. } = Lease::decode(&record)?;
+    let stored @ Lease { ttl_ms, remaining_ms, renewals, .. } = Lease::decode(&record)?;
     let mut lease = KvLease::new(id, ttl_ms, remaining_ms, renewals);
     let mut bytes = 0;
     let known = view.count_keys(StoreRange::leased(id).behind(None, Direction::Forward));
@@ -250,7 +249,7 @@ fn lease(view: &dyn KvView, id: u64, keys: bool) -> Result<Option<KvLease>> {
         }
     }
     lease.key_count = known.unwrap_or(lease.key_count);
-    Ok(Some(lease))
+    Ok(Some((lease, stored)))
 }
 
 fn leases_in(view: &dyn KvView, candidates: &[u64], spans: &[KeySpan], revision: u64) -> Result<KvAnswer> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use d_engine_core::command::{KeySpan, KvLease, KvPut, LeaseChoice};
+use d_engine_core::command::{KeySpan, KvLease, KvPut, LeaseChoice, LeaseMark, LeaseTime};
 use d_engine_core::{Entry, EntryKind, KvAnswer, KvCommand, KvOutcome, KvQuery, KvReject, StateMachine};
 use d_engine_kv::KvStateMachine;
 use proptest::collection::vec;
@@ -27,13 +27,16 @@ struct Cluster {
     now: Duration,
     /// Entries that the leader's machine has asked for.
     proposed: Vec<KvCommand>,
+    /// The size of those that were applied.
+    logged_bytes: usize,
 }
 
 impl Cluster {
     fn new(size: u64) -> Self {
         let machines: Vec<_> = (0..size).map(|_| machine()).collect();
         let skews = (0..size).map(|n| Duration::from_secs(1_000 * n)).collect();
-        let mut cluster = Self { machines, skews, leader: 0, index: 0, now: ms(5), proposed: Vec::new() };
+        let mut cluster =
+            Self { machines, skews, leader: 0, index: 0, now: ms(5), proposed: Vec::new(), logged_bytes: 0 };
         cluster.lead(0);
         cluster
     }
@@ -69,6 +72,26 @@ impl Cluster {
         }
     }
 
+    fn grant_many(&mut self, count: usize, ttl_ms: u64) {
+        let chunk = entries(self.index + 1, &vec![KvCommand::LeaseGrant { id: 0, ttl_ms }; count]);
+        self.index += count as u64;
+        self.machines.iter().for_each(|machine| _ = apply(machine, chunk.clone()).unwrap());
+    }
+
+    /// Replaces the leader by a replica that knows only the stored state.
+    fn restart_leader(&mut self) {
+        let dir = tempfile::tempdir().unwrap();
+        let metadata = support::snapshot(self.leader(), dir.path());
+        let store = support::TestStore::with_views();
+        support::install(&support::machine_on(store.clone()), &metadata, dir.path()).unwrap();
+        self.machines[self.leader] = support::machine_on(store);
+        self.lead(self.leader);
+    }
+
+    fn remaining_ms(&self, id: u64) -> u64 {
+        self.lease(self.leader, id).unwrap().remaining_ms
+    }
+
     fn attach(&mut self, key: &str, lease: u64) {
         let put = KvPut::new(key.to_owned(), "v").lease(LeaseChoice::Attach(lease));
         assert!(matches!(self.run(&KvCommand::PutWith(put)), KvOutcome::Done { .. }));
@@ -91,6 +114,7 @@ impl Cluster {
             self.proposed.extend(due.iter().map(|command| KvCommand::decode(command).unwrap()));
         }
         for command in std::mem::take(&mut self.proposed) {
+            self.logged_bytes += command.encode().len();
             self.run(&command);
         }
     }
@@ -103,7 +127,7 @@ impl Cluster {
     }
 
     fn leases(&self) -> Vec<u64> {
-        match ask(self.leader(), &KvQuery::Leases { after: 0, limit: 0 }).0 {
+        match ask(self.leader(), &KvQuery::Leases { after: 0, limit: u32::MAX }).0 {
             KvAnswer::Leases { ids, more: false, .. } => ids,
             other => panic!("{other:?}"),
         }
@@ -350,6 +374,118 @@ fn a_restart_and_a_failed_write_keep_the_leases() {
     assert_eq!(outcomes(&machine, 2, &grant), granted(2), "the failed chunk has left nothing");
     let machine = KvStateMachine::new(store).unwrap();
     assert_eq!(outcomes(&machine, 3, &grant), granted(3));
+}
+
+#[test]
+fn many_idle_leases_share_a_checkpoint_that_every_replica_understands() {
+    let mut cluster = Cluster::new(2);
+    cluster.grant_many(5_000, 600_000);
+    cluster.pass(ms(180_000));
+    cluster.lead(1);
+    cluster.pass(ms(180_000));
+    assert!(cluster.logged_bytes < 300, "{}", cluster.logged_bytes);
+    assert_eq!(digest(&cluster.machines[0]), digest(&cluster.machines[1]));
+    let on_follower = cluster.lease(0, 1).unwrap().remaining_ms;
+    assert!((240_000..=360_000).contains(&on_follower), "{on_follower}");
+    cluster.restart_leader();
+    assert_eq!(cluster.remaining_ms(1), on_follower);
+}
+
+#[test]
+fn leases_keep_their_age_when_the_one_with_the_checkpoint_goes() {
+    let mut cluster = Cluster::new(1);
+    cluster.grant_many(1_500, 600_000);
+    cluster.grant(110_000);
+    cluster.pass(ms(111_000));
+    for command in
+        [None, Some(KvCommand::LeaseRevoke { id: 1_500 }), Some(KvCommand::LeaseKeepAlive { ids: vec![1_499] })]
+    {
+        command.iter().for_each(|command| _ = cluster.run(command));
+        cluster.pass(TICK);
+        cluster.restart_leader();
+        assert!((488_000..=491_000).contains(&cluster.remaining_ms(1)), "{command:?}: {}", cluster.remaining_ms(1));
+    }
+    assert_eq!(cluster.remaining_ms(1_499), 600_000);
+}
+
+#[test]
+fn a_checkpoint_does_not_shorten_the_grace_of_a_short_lease() {
+    let mut cluster = Cluster::new(2);
+    let ids = [cluster.grant(55_000), cluster.grant(600_000)];
+    cluster.pass(ms(54_000));
+    cluster.lead(1);
+    assert_eq!(ids.map(|id| cluster.remaining_ms(id)), [55_000, 550_100]);
+}
+
+#[test]
+fn ages_do_not_outlive_the_state_that_they_describe() {
+    let mut cluster = Cluster::new(1);
+    cluster.grant(600_000);
+    cluster.pass(ms(60_000));
+    support::run(cluster.leader().reset()).unwrap();
+    cluster.index = 0;
+    let id = cluster.grant(600_000);
+    cluster.lead(0);
+    assert_eq!(cluster.remaining_ms(id), 600_000);
+}
+
+#[test]
+fn a_new_leader_takes_leases_over_in_steps_without_losing_or_gaining_time() {
+    let mut cluster = Cluster::new(2);
+    cluster.grant_many(40_000, 600_000);
+    cluster.lead(1);
+    cluster.pass(TICK);
+    assert_eq!([1, 40_000].map(|id| cluster.remaining_ms(id)), [599_900, 600_000], "the last is not counted yet");
+    cluster.keep(39_999);
+    cluster.pass(TICK);
+    assert_eq!([1, 39_999, 40_000].map(|id| cluster.remaining_ms(id)), [599_800, 600_000, 599_800]);
+
+    // Another node leads for 100 s between two steps.
+    cluster.lead(0);
+    cluster.now += ms(100_000);
+    let time = LeaseTime { mark: LeaseMark { id: 40_000, began: 40_000 }, remaining_ms: 500_000 };
+    cluster.run(&KvCommand::LeaseCheckpoint { leases: vec![time] });
+    cluster.pass(2 * TICK);
+    assert_eq!([1, 39_000].map(|id| cluster.remaining_ms(id)), [499_800, 499_900]);
+}
+
+#[test]
+fn many_long_leases_expire_never_early_and_at_most_a_minute_late_per_leader_change() {
+    for seed in 0..4 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut cluster = Cluster::new(2);
+        // The TTL, and the earliest and latest expiry, of the lease whose id is one more than its place.
+        let mut leases: Vec<(Duration, Duration, Duration)> = Vec::new();
+        let starting = |ttl, now| (ttl, now + ttl, now + ttl + 3 * TICK);
+        for step in 0..200 {
+            if step < 80 {
+                let ttl_ms = random.u64(30_000..600_000);
+                cluster.grant_many(60, ttl_ms);
+                leases.extend([starting(ms(ttl_ms), cluster.now); 60]);
+                // The last lease of a batch is the most likely to have a checkpoint.
+                let id = 60 * random.usize(1..=step + 1);
+                if cluster.keep(id as u64) != (KvOutcome::LeasesKept { revision: 0, ttls_ms: vec![0] }) {
+                    leases[id - 1] = starting(leases[id - 1].0, cluster.now);
+                }
+            }
+            cluster.pass(ms(random.u64(1_000..15_000)));
+            let existing = cluster.leases();
+            for (id, (_, earliest, latest)) in (1..).zip(&leases) {
+                let exists = existing.binary_search(&id).is_ok();
+                assert!(exists || cluster.now >= *earliest, "seed {seed}: lease {id} expired early");
+                assert!(!exists || cluster.now <= *latest, "seed {seed}: lease {id} is late");
+            }
+            if step % 15 == 14 {
+                if random.bool() {
+                    cluster.lead(1 - cluster.leader)
+                } else {
+                    cluster.restart_leader()
+                }
+                leases.iter_mut().for_each(|(_, _, latest)| *latest += ms(60_000) + TICK);
+            }
+        }
+        assert_eq!(cluster.leases(), [0; 0], "seed {seed}");
+    }
 }
 
 #[derive(Debug, Clone)]
