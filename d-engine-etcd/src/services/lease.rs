@@ -19,8 +19,8 @@ const TTL_SECONDS_MIN: i64 = 2;
 const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 /// Keep-alives of one stream that are renewed together, at most.
 const RENEWED_AT_ONCE: usize = 8_192;
-/// Questions to the leader that are under way while leases are listed.
-const ASKED_AT_ONCE: usize = 256;
+/// The reads in flight while leases are listed. More would queue ahead of other clients' reads.
+const READS_IN_FLIGHT: usize = 8;
 
 pub(crate) async fn grant(call: &Call, request: pb::LeaseGrantRequest) -> Result<pb::LeaseGrantResponse> {
     if request.ttl > TTL_SECONDS_MAX {
@@ -129,7 +129,7 @@ pub(crate) async fn leases(call: &Call, _: pb::LeaseLeasesRequest) -> Result<pb:
     Ok(pb::LeaseLeasesResponse { header: call.local_header().await?, leases })
 }
 
-/// Every lease, by id, with the time that the leader gives it.
+/// Every lease, by id. Only each page of ids involves the leader, so a follower has the remaining times of the last checkpoint.
 pub(super) async fn all(call: &Call) -> Result<Vec<KvLease>> {
     let (mut leases, mut after) = (Vec::new(), 0);
     loop {
@@ -139,13 +139,28 @@ pub(super) async fn all(call: &Call) -> Result<Vec<KvLease>> {
             return Err(errors::unexpected());
         };
         after = ids.last().copied().unwrap_or(after);
-        let mut found = stream::iter(ids).map(|id| at_leader(call, id, false)).buffered(ASKED_AT_ONCE);
-        while let Some((lease, _)) = found.try_next().await? {
+        let mut found = stream::iter(ids).map(|id| local(call, id)).buffered(READS_IN_FLIGHT);
+        while let Some(lease) = found.try_next().await? {
             leases.extend(lease);
+            // Reads of a store in memory never yield.
+            tokio::task::coop::consume_budget().await;
         }
         if !more {
             return Ok(leases);
         }
+    }
+}
+
+/// The caller must be allowed to list leases.
+async fn local(call: &Call, id: u64) -> Result<Option<KvLease>> {
+    match call
+        .own
+        .ask(KvQuery::Lease { id, keys: false }, ReadMode::Local)
+        .await
+        .map_err(|error| call.status_of(error))?
+    {
+        (_, KvAnswer::Lease { lease, .. }) => Ok(lease),
+        _ => Err(errors::unexpected()),
     }
 }
 

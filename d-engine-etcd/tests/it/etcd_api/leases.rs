@@ -41,6 +41,22 @@ async fn a_follower_reports_the_time_that_the_leader_counts() {
 }
 
 #[tokio::test]
+async fn a_follower_lists_and_saves_leases_without_asking_the_leader_about_each() {
+    let etcd = Etcd::start(3).await;
+    let leader = etcd.cluster.wait_for_leader().await.unwrap();
+    let grants = (1..=100).map(|id| leader.lease_grant_as(id, Duration::from_secs(1_000 * (200 - id))));
+    futures_util::future::try_join_all(grants).await.unwrap();
+    let before = leader.report().reads_total.unwrap();
+    let listed = LeaseClient::new(etcd.channel.clone()).lease_leases(LeaseLeasesRequest {}).await.unwrap();
+    assert!(listed.into_inner().leases.iter().map(|lease| lease.id).eq((1..=100).rev()), "the next to expire is first");
+    let mut maintenance = maintenance_client::MaintenanceClient::new(etcd.channel.clone());
+    let mut snapshot = maintenance.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
+    while snapshot.message().await.unwrap().is_some() {}
+    let reads = leader.report().reads_total.unwrap() - before;
+    assert!(reads < 50, "{reads}");
+}
+
+#[tokio::test]
 async fn a_lock_passes_over_a_waiter_that_has_given_up() {
     let etcd = Etcd::start(1).await;
     let lock = || {
