@@ -35,7 +35,7 @@ pub(crate) enum Benchmark {
     Backends(Options),
     /// The outage of a move from etcd by snapshot and restore
     Migration(Options),
-    /// How cost grows: every request at 100,000 and 1 million keys, 3 to 7 nodes, and a store with ten million keys
+    /// How cost grows: every request at 100,000 and 1 million keys, 3 to 7 nodes, ten million keys, and latency during bulk work
     Growth(Options),
     /// One node with more data than memory, on redb or RocksDB: loading, throughput and recovery from kill -9
     Large(Options),
@@ -157,7 +157,7 @@ impl Program {
                 target,
                 "build --release --locked -p cluster-bench -p d-engine-cli --features=d-engine-cli/backup",
             ),
-            Self::Cluster("backends") if includes_rocksdb() => cargo(
+            Self::Cluster("backends" | "growth") if includes_rocksdb() => cargo(
                 target,
                 "build --release --locked -p cluster-bench -p d-engine-cli \
                  --features=cluster-bench/rocksdb,d-engine-cli/rocksdb",

@@ -1,9 +1,13 @@
 //! How cost grows with the number of keys and nodes. Requests are measured on one node, with history on and a concurrent writer.
+//! Bulk work is measured on three nodes, with a live watch and a lock as well.
 
+mod bulk;
 mod etcd;
+mod live;
 mod meter;
 mod native;
 mod nodes;
+mod resumed;
 mod store;
 
 use std::path::{Path, PathBuf};
@@ -22,6 +26,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::processes::Binary;
 use crate::report::{self, mib};
+use bulk::Cluster;
 use meter::{Meter, Row};
 
 const PREFIX: &str = "key/";
@@ -42,6 +47,12 @@ enum Part {
     Nodes,
     /// Writes to a file store with --store-keys, and with ten times as many
     Store,
+    /// How 500 resumed watches delay puts, a live watch and a lock; their CPU time, compared with etcd's
+    Watches,
+    /// The same delays after a leader change with many leases; the growth of the idle log
+    Leases,
+    /// The same delays during exports, backups, a consistency check, mass expiry and compaction
+    Jobs,
 }
 
 #[derive(Debug, Args)]
@@ -55,7 +66,7 @@ pub(crate) struct Growth {
     #[arg(long, value_delimiter = ',', default_values_t = [100_000, 1_000_000], value_parser = clap::value_parser!(u64).range(1_000..))]
     keys: Vec<u64>,
     /// Measures only these parts
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Nodes, Part::Store, Part::Requests])]
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Nodes, Part::Store, Part::Requests, Part::Watches, Part::Leases, Part::Jobs])]
     only: Vec<Part>,
     /// Keys of the smaller store
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
@@ -63,6 +74,18 @@ pub(crate) struct Growth {
     /// Seconds of each round of the parts nodes and store
     #[arg(long, default_value_t = 3.0, value_parser = crate::seconds)]
     seconds: f64,
+    /// Storage engines of the parts watches, leases and jobs
+    #[arg(long, value_delimiter = ',', default_value = "file")]
+    engines: Vec<String>,
+    /// Past changes in the part watches, and keys with a TTL in the parts leases and jobs
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1_000..))]
+    bulk: u32,
+    /// Seconds for which the part leases measures after the leader change, and again while the cluster is idle
+    #[arg(long, default_value_t = 180.0, value_parser = crate::seconds)]
+    lease_seconds: f64,
+    /// The etcd binary
+    #[arg(long, default_value = "etcd")]
+    etcd: PathBuf,
 }
 
 impl Growth {
@@ -73,7 +96,25 @@ impl Growth {
                 Part::Requests => self.requests().await?,
                 Part::Nodes => report::print("nodes", nodes::measure(self, &self.binary.path()?, dir.path()).await),
                 Part::Store => report::print("store", store::measure(self, dir.path())),
+                Part::Watches => {
+                    report::print("watches on etcd", resumed::on_etcd(&self.etcd, dir.path(), self.bulk).await);
+                    self.on_each_engine(Cluster::watches).await?;
+                }
+                Part::Leases => {
+                    let time = Duration::from_secs_f64(self.lease_seconds);
+                    self.on_each_engine(async |cluster| cluster.leases(time).await).await?;
+                }
+                Part::Jobs => self.on_each_engine(Cluster::jobs).await?,
             }
+        }
+        Ok(())
+    }
+
+    async fn on_each_engine(&self, part: impl AsyncFn(&Cluster) -> Result<()>) -> Result<()> {
+        for engine in &self.engines {
+            let dir = tempfile::tempdir_in(&self.dir)?;
+            let cluster = Cluster::start(self.binary.path()?, dir.path(), engine, self.bulk).await?;
+            part(&cluster).await?;
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ use crate::processes::settle;
 use crate::report::mib;
 
 /// The writer starts a put this often, whether or not the earlier ones have completed, so that a stall counts in full.
-const WRITE_INTERVAL: Duration = Duration::from_millis(4);
+pub(super) const WRITE_INTERVAL: Duration = Duration::from_millis(4);
 /// A call that can be repeated is repeated for this long.
 const REPEAT_FOR: Duration = Duration::from_millis(100);
 
