@@ -15,21 +15,15 @@ use d_engine_core::command::{LeaseMark, LeaseTime};
 
 use crate::leases::ages::Ages;
 use crate::leases::checkpoints::{Checkpoints, Started};
+use crate::leases::pace::{KEYS_MAX, Pace, RETRY_AFTER_MS};
 use crate::leases::table::{Lease, Leases};
 
 /// A lease with at most this TTL has no checkpoints. A new leader restarts it, so that its holder has time to reconnect.
 const SHORT_TTL_MAX_MS: u64 = 60_000;
-/// An expiry that has not been applied after this time is proposed again.
-const RETRY_AFTER_MS: u64 = 1_000;
 /// After a longer gap between two ticks than this, the clock ends nothing at first: keep-alives may have waited meanwhile. They
 /// have been applied by the next tick, however long that took.
 const GAP_MAX_MS: u64 = 500;
 
-/// How many leases one expiry names, at first and at least: it is halved while proposals are lost, because one may be larger
-/// than the node takes.
-const EXPIRY_LEN: (usize, usize) = (16_384, 1_024);
-/// An expiry names no further leases once they have this many keys, because other writes wait while those are deleted.
-const EXPIRY_KEYS_MAX: u64 = 16_384;
 /// The maximum number of checkpoints in one command.
 const CHECKPOINT_LEN: usize = 2_048;
 /// A new leader takes over this many leases per tick, because writes wait meanwhile.
@@ -54,12 +48,12 @@ struct Countdowns {
     counts: BTreeMap<u64, Count>,
     /// The leases whose countdown starts with the next tick.
     fresh: BTreeMap<u64, Lease>,
-    /// The others, by the time at which to propose their expiry.
-    ends: BTreeSet<(u64, u64)>,
+    /// The others, by urgency and by the time at which to propose their expiry.
+    ends: BTreeSet<(Urgency, u64, u64)>,
     /// The leases that are due but may not expire yet. They are not in `ends`, so that they do not delay the others.
     postponed: BTreeSet<u64>,
     checkpoints: Checkpoints,
-    expiry_len: usize,
+    pace: Pace,
 }
 
 /// A new leader's pass over the existing leases.
@@ -78,6 +72,14 @@ struct Count {
     end_ms: u64,
     /// Its position in `ends`. It is later than `end_ms` once its expiry has been proposed.
     due_ms: u64,
+    urgency: Urgency,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Urgency {
+    /// A short lease that was granted explicitly. It may hold a lock, so it does not wait for a mass expiry.
+    High,
+    Low,
 }
 
 impl LeaseClock {
@@ -137,8 +139,8 @@ impl LeaseClock {
     pub(crate) fn resume_postponed(&mut self) {
         let Some(leader) = &mut self.leader else { return };
         // No more than one expiry can name, so that the work per tick is bounded.
-        for id in std::iter::from_fn(|| leader.postponed.pop_first()).take(EXPIRY_LEN.0) {
-            leader.ends.extend(leader.counts.get(&id).map(|count| (count.due_ms, id)));
+        for id in std::iter::from_fn(|| leader.postponed.pop_first()).take(KEYS_MAX as usize) {
+            leader.ends.extend(leader.counts.get(&id).map(|count| (count.urgency, count.due_ms, id)));
         }
     }
 
@@ -157,7 +159,9 @@ impl LeaseClock {
             leader.start(id, &lease, rounded_up(now).max(leader.now_ms), lease.remaining_ms);
         }
         leader.has_listened = gap_ms > GAP_MAX_MS && !leader.has_listened;
-        let expiry = if leader.has_listened { None } else { leader.expire(keys_of, may_expire) };
+        let is_in_flight = |id| leader.counts.get(&id).is_some_and(|count| count.due_ms > count.end_ms);
+        let keys_max = leader.pace.tick(leader.now_ms, gap_ms, is_in_flight).filter(|_| !leader.has_listened);
+        let expiry = keys_max.and_then(|keys_max| leader.expire(keys_max, keys_of, may_expire));
         // The checkpoints come first, because some replace those of the expiring leases.
         let mut commands = if leader.takeover.is_none() { leader.checkpoint() } else { Vec::new() };
         commands.extend(expiry);
@@ -176,24 +180,25 @@ impl Countdowns {
             ends: BTreeSet::new(),
             postponed: BTreeSet::new(),
             checkpoints: Checkpoints::new(now_ms),
-            expiry_len: EXPIRY_LEN.0,
+            pace: Pace::new(),
         }
     }
 
     fn start(&mut self, id: u64, lease: &Lease, since_ms: u64, remaining_ms: u64) {
         let end_ms = since_ms.saturating_add(remaining_ms);
-        let count = Count { began: lease.began, ttl_ms: lease.ttl_ms, end_ms, due_ms: end_ms };
+        let urgency = if lease.owned || lease.ttl_ms > SHORT_TTL_MAX_MS { Urgency::Low } else { Urgency::High };
+        let count = Count { began: lease.began, ttl_ms: lease.ttl_ms, end_ms, due_ms: end_ms, urgency };
         if lease.ttl_ms > SHORT_TTL_MAX_MS {
             self.checkpoints.insert(count.started(id), lease.age_ms() > 0 && lease.remaining_ms == remaining_ms);
         }
-        self.ends.insert((end_ms, id));
+        self.ends.insert((urgency, end_ms, id));
         self.counts.insert(id, count);
     }
 
     /// A lease was granted or renewed, or (`None`) has ended.
     fn restart(&mut self, id: u64, lease: Option<&Lease>) {
         if let Some(count) = self.counts.remove(&id) {
-            self.ends.remove(&(count.due_ms, id));
+            self.ends.remove(&(count.urgency, count.due_ms, id));
             self.postponed.remove(&id);
             self.checkpoints.remove(count.started(id));
         }
@@ -203,34 +208,41 @@ impl Countdowns {
         };
     }
 
-    fn expire(&mut self, keys_of: &dyn Fn(u64) -> u64, may_expire: &dyn Fn(u64) -> bool) -> Option<KvCommand> {
+    fn expire(
+        &mut self,
+        keys_max: u64,
+        keys_of: &dyn Fn(u64) -> u64,
+        may_expire: &dyn Fn(u64) -> bool,
+    ) -> Option<KvCommand> {
         let mut leases = Vec::new();
-        let mut lost = false;
         let mut keys = 0;
-        while let Some((due_ms, id)) = self.ends.first().copied()
-            && due_ms <= self.now_ms
-            && leases.len() < self.expiry_len
-            && keys < EXPIRY_KEYS_MAX
+        let mut postponed_keys = 0;
+        while keys < keys_max
+            && postponed_keys < KEYS_MAX
+            && let Some(id) = self.pop_due()
         {
-            self.ends.pop_first();
             let Some(count) = self.counts.get_mut(&id) else { continue };
             // Its record cannot show an age above its TTL.
             self.checkpoints.remove(count.started(id));
-            keys += keys_of(id);
             if !may_expire(id) {
+                postponed_keys += keys_of(id);
                 self.postponed.insert(id);
                 continue;
             }
             leases.push(LeaseMark { id, began: count.began });
-            lost |= count.due_ms > count.end_ms;
+            keys += keys_of(id).max(1);
             count.due_ms = self.now_ms + RETRY_AFTER_MS;
-            self.ends.insert((count.due_ms, id));
+            self.ends.insert((count.urgency, count.due_ms, id));
         }
-        if lost {
-            self.expiry_len = (self.expiry_len / 2).max(EXPIRY_LEN.1);
-        }
+        self.pace.proposed(self.now_ms, keys, leases.last().map(|mark| mark.id));
         leases.sort_unstable_by_key(|mark| mark.id);
         (!leases.is_empty()).then_some(KvCommand::LeaseExpire { leases })
+    }
+
+    fn pop_due(&mut self) -> Option<u64> {
+        let first_due = |urgency| self.ends.range((urgency, 0, 0)..=(urgency, self.now_ms, u64::MAX)).next().copied();
+        let due = first_due(Urgency::High).or_else(|| first_due(Urgency::Low))?;
+        self.ends.take(&due).map(|(_, _, id)| id)
     }
 
     fn checkpoint(&mut self) -> Vec<KvCommand> {

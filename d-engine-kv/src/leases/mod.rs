@@ -3,5 +3,6 @@
 mod ages;
 mod checkpoints;
 pub(crate) mod clock;
+mod pace;
 pub(crate) mod size;
 pub(crate) mod table;

@@ -313,12 +313,12 @@ fn leases_with_many_keys_expire_over_several_ticks() {
     let leased = |number| KvPut::new(key(number), "").lease(LeaseChoice::Attach(1 + number as u64 % 100));
     outcomes(&machine, 1, &grants.chain((0..20_000).map(leased).map(KvCommand::PutWith)).collect::<Vec<_>>());
     machine.leadership(true, Duration::ZERO);
-    let expiries = (0..15).flat_map(|tick| machine.due(Duration::from_millis(100 * tick)));
+    let expiries = (0..20).flat_map(|tick| machine.due(Duration::from_millis(100 * tick)));
     let keys_left = expiries.map(|expiry| {
         run(&machine, KvCommand::decode(&expiry).unwrap());
         machine.len()
     });
-    assert_eq!(keys_left.collect::<Vec<_>>(), [3_600, 0]);
+    assert_eq!(keys_left.collect::<Vec<_>>(), [18_800, 17_200, 14_800, 11_200, 6_000, 0]);
 }
 
 #[test]

@@ -314,25 +314,42 @@ fn a_new_leader_gives_back_at_most_what_was_not_noted() {
 }
 
 #[test]
-fn ten_thousand_leases_that_end_together_are_one_entry() {
-    let mut cluster = Cluster::new(1);
-    let grant = |n: u64| KvCommand::LeaseGrant { id: n, ttl_ms: 1_000 };
-    let attach = |n: u64| KvCommand::PutWith(KvPut::new(format!("k{n}"), "").lease(LeaseChoice::Attach(n)));
-    let commands: Vec<_> = (1..=10_000).flat_map(|n| [grant(n), attach(n)]).collect();
-    apply(cluster.leader(), entries(1, &commands)).unwrap();
-    cluster.index = commands.len() as u64;
-    let revision = 10_000;
-    // The count begins at the first tick after the entries.
-    cluster.pass(ms(100));
-    while cluster.proposed.is_empty() {
+fn a_mass_expiry_has_one_entry_in_flight_whose_size_follows_the_speed_of_the_store() {
+    let mut cluster = with_expiring_keys(10_000);
+    let mut sizes = Vec::new();
+    for apply_ms in [100, 100, 300, 100, 100, 100] {
+        let [expire] = &cluster.leader().due(cluster.now)[..] else { panic!("after {sizes:?}") };
+        let expire = KvCommand::decode(expire).unwrap();
         cluster.now += TICK;
-        let due = cluster.leader().due(cluster.now);
-        cluster.proposed = due.iter().map(|command| KvCommand::decode(command).unwrap()).collect();
+        assert!(cluster.leader().due(cluster.now).is_empty(), "after {sizes:?}");
+        let KvOutcome::LeasesEnded { keys, .. } = cluster.run(&expire) else { panic!("{expire:?}") };
+        sizes.push(keys);
+        cluster.now += ms(apply_ms);
     }
-    let [expire] = &cluster.proposed[..] else { panic!("{} proposals", cluster.proposed.len()) };
-    let outcome = cluster.run(&expire.clone());
-    assert_eq!(outcome, KvOutcome::LeasesEnded { revision: revision + 1, leases: 10_000, keys: 10_000 });
+    assert_eq!(sizes, [1_024, 1_536, 2_304, 1_152, 1_728, 2_256]);
     assert!(cluster.leader().is_empty());
+}
+
+#[test]
+fn a_mass_expiry_survives_a_lost_entry_and_lets_the_lease_of_a_lock_go_first() {
+    let mut cluster = with_expiring_keys(10_000);
+    let id = cluster.grant(500);
+    assert_eq!(cluster.leader().due(cluster.now).len(), 1);
+    cluster.pass(ms(1_000));
+    assert!(cluster.lease(0, id).is_none() && cluster.leader().len() > 8_000);
+    cluster.pass(ms(500));
+    assert!(cluster.leader().is_empty());
+}
+
+/// The keys are all due at the present time, which has had no tick yet.
+fn with_expiring_keys(count: u64) -> Cluster {
+    let mut cluster = Cluster::new(1);
+    let put = |n| KvCommand::PutWith(KvPut::new(format!("k{n}"), "").lease(LeaseChoice::Ttl(1_000)));
+    apply(cluster.leader(), entries(1, &Vec::from_iter((0..count).map(put)))).unwrap();
+    cluster.index = count;
+    cluster.pass(ms(1_000));
+    cluster.now += TICK;
+    cluster
 }
 
 #[test]

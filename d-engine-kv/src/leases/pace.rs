@@ -1,0 +1,51 @@
+//! Pacing of mass expiry, during which other writes wait for each entry.
+//!
+//! Only one full expiry is in flight, so that they cannot queue up in the log. Its size follows the speed of the store: ticks come every
+//! 100 ms but only between entries, so a late tick shows that an entry took long to apply.
+
+/// Bounds on the keys that fill an expiry. A lease counts as at least one key, and is never split.
+const KEYS_MIN: u64 = 1_024;
+pub(super) const KEYS_MAX: u64 = 16_384;
+/// The size grows after a gap between ticks of up to the first time, and shrinks after one above the second.
+const PUNCTUAL_GAP_MS: u64 = 150;
+const LATE_GAP_MS: u64 = 200;
+/// An expiry that has not been applied after this time counts as lost.
+pub(super) const RETRY_AFTER_MS: u64 = 1_000;
+
+#[derive(Debug)]
+pub(super) struct Pace {
+    keys: u64,
+    /// A lease of the full expiry in flight, and the time of its proposal.
+    awaited: Option<(u64, u64)>,
+}
+
+impl Pace {
+    pub(super) const fn new() -> Self {
+        Self { keys: KEYS_MIN, awaited: None }
+    }
+
+    /// Returns the number of keys that fill this tick's expiry, or `None` if it must wait. `is_in_flight` is asked about a lease.
+    pub(super) fn tick(&mut self, now_ms: u64, gap_ms: u64, is_in_flight: impl Fn(u64) -> bool) -> Option<u64> {
+        if let Some((id, proposed_ms)) = self.awaited {
+            let is_in_flight = is_in_flight(id);
+            if is_in_flight && now_ms < proposed_ms + RETRY_AFTER_MS {
+                return None;
+            }
+            self.awaited = None;
+            // A lost entry may have been larger than the node accepts.
+            if is_in_flight || gap_ms > LATE_GAP_MS {
+                self.keys = (self.keys / 2).max(KEYS_MIN);
+            } else if gap_ms <= PUNCTUAL_GAP_MS {
+                self.keys = (self.keys * 3 / 2).min(KEYS_MAX);
+            }
+        }
+        Some(self.keys)
+    }
+
+    /// Records this tick's expiry by its size and its last lease.
+    pub(super) fn proposed(&mut self, now_ms: u64, keys: u64, last: Option<u64>) {
+        self.awaited = last.filter(|_| keys >= self.keys).map(|id| (id, now_ms));
+        // The next burst starts small again, because its keys may cost more.
+        self.keys = keys.saturating_mul(2).clamp(KEYS_MIN, self.keys);
+    }
+}
