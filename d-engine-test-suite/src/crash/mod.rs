@@ -41,7 +41,7 @@ pub(crate) use power_cut::{open_is_durable, power_cut};
 use process::jobs::judged_within;
 pub(crate) use process::jobs::{answer, law_of, run_job};
 pub(crate) use second_process::second_process;
-pub(crate) use synced::{first_open, installation, name_is_synced, synced};
+pub(crate) use synced::{first_open, flush_under_view, installation, name_is_synced, synced};
 use tempfile::TempDir;
 pub(crate) use torn::{torn, torn_unless_synced};
 

@@ -202,6 +202,8 @@ pub(crate) enum Style {
     Bulk,
     /// For a state machine, the installation of a snapshot over another state. Otherwise like `Mixed`.
     Install,
+    /// For a state machine, a write and a flush while a view is open. Otherwise like `Mixed`.
+    UnderView,
 }
 
 impl Style {
@@ -214,13 +216,23 @@ impl Style {
             Self::Growing => "growing",
             Self::Bulk => "bulk",
             Self::Install => "install",
+            Self::UnderView => "under_view",
         }
     }
 
     pub(crate) fn of(name: &str) -> Option<Self> {
-        [Self::Mixed, Self::Tour, Self::Unflushed, Self::Flush, Self::Growing, Self::Bulk, Self::Install]
-            .into_iter()
-            .find(|style| style.name() == name)
+        [
+            Self::Mixed,
+            Self::Tour,
+            Self::Unflushed,
+            Self::Flush,
+            Self::Growing,
+            Self::Bulk,
+            Self::Install,
+            Self::UnderView,
+        ]
+        .into_iter()
+        .find(|style| style.name() == name)
     }
 }
 

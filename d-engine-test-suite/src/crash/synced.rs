@@ -240,12 +240,7 @@ async fn in_every_method<S: Subject>(
 
 /// A crash at any system call of an installation leaves the old state or the new one. The tour installs only into an empty store.
 pub(crate) async fn installation<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Early> {
-    let setup = Setup::new(law).await?;
-    let store = setup.why.ok("opening the store", open_patiently(|| setup.subject.open()).await)?;
-    if !setup.subject.has_durable_state(&store) {
-        return not_checked(NOT_DURABLE);
-    }
-    drop(store);
+    let setup = durable_setup(law).await?;
     let images = Images::new(&setup)?;
     let traced = Traced::run(&setup, &[(Style::Unflushed, 2), (Style::Flush, 1), (Style::Install, 1)])?;
     let mut replay = traced.replay(&setup);
@@ -265,6 +260,33 @@ pub(crate) async fn installation<S: Subject>(law: CrashLaw<'_, S>) -> Result<Out
         expect_synced(&images, &replay.disk, replay.state(), "apply_snapshot_from_file()").await?;
     }
     if is_checked { held() } else { not_checked(NO_CHANGE) }
+}
+
+/// A flush is durable while a reader holds an older state, which can keep a database from checkpointing its WAL.
+pub(crate) async fn flush_under_view<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Early> {
+    let setup = durable_setup(law).await?;
+    let images = Images::new(&setup)?;
+    let traced = Traced::run(&setup, &[(Style::Unflushed, 2), (Style::Flush, 1), (Style::UnderView, 2)])?;
+    let mut replay = traced.replay(&setup);
+    let mut is_checked = false;
+    while let Some(step) = replay.step()? {
+        match step {
+            Step::Changed(_) => is_checked = true,
+            Step::Durable(..) if is_checked => expect_synced(&images, &replay.disk, replay.state(), "flush()").await?,
+            Step::Durable(..) => {}
+        }
+    }
+    if is_checked { held() } else { not_checked(NO_CHANGE) }
+}
+
+async fn durable_setup<S: Subject>(law: CrashLaw<'_, S>) -> Result<Setup<'_, S>, Early> {
+    let setup = Setup::new(law).await?;
+    let store = setup.why.ok("opening the store", open_patiently(|| setup.subject.open()).await)?;
+    if !setup.subject.has_durable_state(&store) {
+        return Err(Early::from(not_checked(NOT_DURABLE)));
+    }
+    drop(store);
+    Ok(setup)
 }
 
 /// A file that an interrupted call has left must not disturb a later call.

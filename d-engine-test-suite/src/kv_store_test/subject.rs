@@ -137,7 +137,7 @@ impl<B: KvStoreBuilder> Subject for Kv<'_, B> {
                     _ => KvCall::Flush,
                 };
             }
-            Style::Mixed | Style::Install => {}
+            Style::Mixed | Style::Install | Style::UnderView => {}
         }
         match random.u8(..100) {
             0..70 => {

@@ -141,6 +141,7 @@ macro_rules! __state_machine_laws {
                 copies_of_a_stopped_process_hold_one_moment
                 crash_images_hold_one_moment
                 a_crash_in_an_installation_leaves_one_state
+                a_durable_state_is_flushed_under_a_view
                 power_cut_leaves_one_moment
                 what_open_shows_is_durable
                 a_torn_tail_is_cut
@@ -196,6 +197,7 @@ impl<B: StateMachineBuilder> Suite<B> for StateMachineTestSuite {
         "an_installation_leaves_the_snapshot_alone",
         "a_durable_state_keeps_its_promise",
         "a_crash_in_an_installation_leaves_one_state",
+        "a_durable_state_is_flushed_under_a_view",
     ];
 
     fn laws() -> Vec<Law<B>> {

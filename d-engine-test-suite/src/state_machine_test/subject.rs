@@ -38,12 +38,15 @@ pub(crate) enum MachineCall {
     Reload,
     /// Takes a snapshot, applies and flushes these indexes of one term, and installs the snapshot.
     Revert(Vec<u64>, u64),
+    /// Applies and flushes these indexes of one term while a view is open.
+    UnderView(Vec<u64>, u64),
 }
 
 impl Show for MachineCall {
     fn show(&self) -> String {
         match self {
             Self::Apply(indexes, _) => format!("apply({} entries)", indexes.len()),
+            Self::UnderView(..) => "apply() and flush() while a view is open".into(),
             Self::Flush => "flush()".into(),
             Self::Reset => "reset()".into(),
             Self::Reinstall => "generate_snapshot_data(), reset() and apply_snapshot_from_file()".into(),
@@ -189,6 +192,7 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
                 _ => 2,
             },
             Style::Install => return MachineCall::Revert(indexes(state.last.index, 2, random), term),
+            Style::UnderView => return MachineCall::UnderView(indexes(state.last.index, 2, random), term),
             Style::Unflushed => 2,
             Style::Growing | Style::Bulk => 1000,
             Style::Mixed => random.u64(1..6),
@@ -224,7 +228,7 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
 
     fn effects(&self, state: &Applied, call: &MachineCall) -> Vec<Applied> {
         match call {
-            MachineCall::Apply(indexes, term) => {
+            MachineCall::Apply(indexes, term) | MachineCall::UnderView(indexes, term) => {
                 let keyed = self.0.key(1).is_some();
                 let mut state = state.clone();
                 let after = |n: &u64| {
@@ -250,6 +254,12 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
         match call {
             MachineCall::Apply(indexes, term) => store.apply(self.entries(&indexes, term)).await.map(drop),
             MachineCall::Flush => store.flush(),
+            MachineCall::UnderView(indexes, term) => {
+                let digest = store.begin_digest()?;
+                let _snapshot = if digest.is_none() { store.begin_snapshot()? } else { None };
+                store.apply(self.entries(&indexes, term)).await?;
+                store.flush()
+            }
             MachineCall::Reset => store.reset().await,
             MachineCall::Reinstall => self.reinstall(&**store, false).await,
             MachineCall::Reload => self.reinstall(&**store, true).await,

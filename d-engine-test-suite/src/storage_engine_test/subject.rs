@@ -273,7 +273,7 @@ impl<B: StorageEngineBuilder> Subject for Log<'_, B> {
                 return LogCall::Persist(vec![Entry::new(next, term, EntryKind::Command, data)]);
             }
             Style::Tour => return tour(number - 1, state, random, 40),
-            Style::Mixed | Style::Install => {}
+            Style::Mixed | Style::Install | Style::UnderView => {}
         }
         let len_max = if random.u8(..12) == 0 { 20_000 } else { 300 };
         let somewhere = random.u64(first..=next);

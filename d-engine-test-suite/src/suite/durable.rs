@@ -7,7 +7,8 @@ pub(crate) const WHY: Why =
     Why("the node purges its log after a flush and keeps no snapshot, so it cannot rebuild what the store loses");
 
 /// The prefixes of the laws that check a flush.
-const LAWS: [&str; 5] = ["flushed_", "what_is_flushed_", "kill_nine_", "crash_images_", "power_cut_"];
+const LAWS: [&str; 6] =
+    ["a_durable_state_is_", "flushed_", "what_is_flushed_", "kill_nine_", "crash_images_", "power_cut_"];
 
 /// Fails if the builder exempts the store from any of those laws.
 pub(crate) fn expect_no_exemption(

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use d_engine_core::*;
 use d_engine_test_suite::Outcome;
@@ -20,6 +21,7 @@ const EXTRA: &str = "extra";
 struct Durable {
     inner: ToyMachine,
     dir: PathBuf,
+    views: Arc<()>,
 }
 
 impl Durable {
@@ -53,8 +55,12 @@ impl StateMachine for Durable {
         !is(Fault::PromiseIsWithdrawn) || self.inner.is_empty()
     }
 
+    fn flush(&self) -> Result<()> {
+        if is(Fault::ViewBlocksTheFlush) && Arc::strong_count(&self.views) > 1 { Ok(()) } else { self.inner.flush() }
+    }
+
     fn begin_snapshot(&self) -> Result<Option<Box<dyn SnapshotView>>> {
-        Ok(Some(Box::new(View(self.inner.begin_snapshot()?.unwrap()))))
+        Ok(Some(Box::new(View { inner: self.inner.begin_snapshot()?.unwrap(), _open: Arc::clone(&self.views) })))
     }
 
     fn save_checkpoint(&self, dir: &Path) -> Result<SnapshotChecksum> {
@@ -90,11 +96,14 @@ impl StateMachine for Durable {
     }
 }
 
-struct View(Box<dyn SnapshotView>);
+struct View {
+    inner: Box<dyn SnapshotView>,
+    _open: Arc<()>,
+}
 
 impl SnapshotView for View {
     fn last_applied(&self) -> LogId {
-        self.0.last_applied()
+        self.inner.last_applied()
     }
 
     fn write(self: Box<Self>, dir: &Path) -> Result<SnapshotChecksum> {
@@ -103,7 +112,7 @@ impl SnapshotView for View {
 
     fn write_cancellable(self: Box<Self>, dir: &Path, is_cancelled: &dyn Fn() -> bool) -> Result<SnapshotChecksum> {
         fs::create_dir(dir.join("db"))?;
-        let checksum = self.0.write(&dir.join("db"))?;
+        let checksum = self.inner.write(&dir.join("db"))?;
         if !is_cancelled() {
             fs::write(dir.join(EXTRA), "")?;
         } else if !is(Fault::CancelledSnapshotSucceeds) {
@@ -128,7 +137,7 @@ impl<const SURVIVES: bool, const IS_KNOWN_TO_FAIL: bool> OpenMachine for Declari
     type Machine = Durable;
 
     fn open(dir: &Path) -> Result<Durable> {
-        Ok(Durable { inner: ToyMachine::open(dir)?, dir: dir.into() })
+        Ok(Durable { inner: ToyMachine::open(dir)?, dir: dir.into(), views: Arc::default() })
     }
 }
 
@@ -158,6 +167,7 @@ async fn a_promise_cannot_be_exempt_from_its_laws() {
 crate::found_in_a_crash! {
     a_flush_that_is_not_durable: FlushDoesNotSync, durable_machine::correct, machine_laws::what_is_flushed_is_synced;
     a_flush_that_is_not_durable_and_a_power_cut: FlushDoesNotSync, durable_machine::correct, machine_laws::power_cut_leaves_one_moment;
+    a_flush_that_a_view_blocks: ViewBlocksTheFlush, durable_machine::correct, machine_laws::a_durable_state_is_flushed_under_a_view;
     an_installation_that_is_not_atomic: InstallEmptiesTheStateFirst, durable_machine::correct, machine_laws::a_crash_in_an_installation_leaves_one_state;
     an_installation_that_is_not_synced: NewNameIsNotSynced, durable_machine::correct, machine_laws::a_crash_in_an_installation_leaves_one_state;
 }

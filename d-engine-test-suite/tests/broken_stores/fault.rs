@@ -88,6 +88,7 @@ faults! {
     HugeBatchIsWrittenInHalves
     ReadersSeeHalfAHugeBatch
     PromiseIsWithdrawn
+    ViewBlocksTheFlush
     SnapshotLinksALiveFile
     CheckpointLinksALiveFile
     SnapshotHasASymbolicLink

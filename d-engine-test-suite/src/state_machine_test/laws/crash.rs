@@ -29,6 +29,9 @@ crash_laws! { StateMachineBuilder:
     /// If the state is durable, a crash during the installation of a snapshot leaves the old state or the new one.
     a_crash_in_an_installation_leaves_one_state = installation of Machine,
         "the node keeps no copy of a durable state, so it cannot rebuild one that was partly replaced";
+    /// If the state is durable, an open view does not keep a flush from reaching the disk.
+    a_durable_state_is_flushed_under_a_view = flush_under_view of Machine,
+        "the node may flush and purge its log during a consistency check or a query";
     /// After power loss, the state is the one as of some entry, and is no older than the last flush, snapshot install or reset.
     power_cut_leaves_one_moment = power_cut of Machine,
         "the log is purged after a flush or a snapshot installation, so lost data cannot be recovered \
