@@ -320,7 +320,9 @@ impl Worker {
     }
 
     fn is_cancelled(&self) -> bool {
-        self.queue.is_closed() && self.shutdown_seen_at.get_or_init(Instant::now).elapsed() >= SHUTDOWN_GRACE
+        // The queue closes only after the shutdown has waited for requests, which may be waiting for this build.
+        let is_stopping = self.queue.is_closed() || self.events.upgrade().is_some_and(|events| !events.takes_calls());
+        is_stopping && self.shutdown_seen_at.get_or_init(Instant::now).elapsed() >= SHUTDOWN_GRACE
     }
 }
 
