@@ -52,7 +52,8 @@ pub(super) const LIMITS: &[Limit] = &[
     },
     Limit {
         name: DISPUTE,
-        reason: "no majority can tell which of the remaining states is correct",
+        reason: "no majority can tell which of the remaining states is correct; a node also differs once it has installed a \
+                 diverged leader's snapshot",
         outcome: "checks end with no_majority, a node without data waits and says why, and status and doctor fail",
         applies: |trial, _| {
             // The snapshot of a diverged leader makes its receiver differ too.
