@@ -8,12 +8,13 @@ use crate::process::succeeds;
 use crate::{Failed, cargo_command, root, run, target};
 
 /// The commit and the feature level of each released version, oldest first.
-pub(crate) const RELEASED: [(&str, u32); 5] = [
+pub(crate) const RELEASED: [(&str, u32); 6] = [
     ("5db92834a41b6fa82e93870eec49e25d96aa4b4d", 1),
     ("4cd7b4377867f07bcef301e561a26fe1be9ae6cc", 2),
     ("5f5ef2b4a2bd0ca52b666ca281aca4bb83bbfe95", 3),
     ("d2a28404f955df0f3aa277b1e32958eefd4fbca9", 4),
     ("2beae93af1e28dbae10310bf2fc64e66cffcaf55", 4),
+    ("8fc0e7f2ccd851ca32e00dcb26d0262cfcbc1116", 4),
 ];
 
 /// The package, the binary and the flag of `chaos` for each node program. Typed applications exist from feature level 3 on.

@@ -351,3 +351,32 @@ fn rocksdb_keeps_the_options_and_metrics_of_2beae93() {
         assert!(metrics.iter().any(|metric| metric.name == name), "{name}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn files_of_8fc0e7f() {
+    let digest = "879ef641e5b6ac281a115937d88def07769b2841574bd4a5dd67ab059e256b23";
+    let gold_digest = "9f2000e8600eadda6c06bcf965b021a2b6f36bbc4aaaf7a98b8a3a073fe5db84";
+    open_with_facts::<Files>("8fc0e7f", digest, gold_digest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sled_of_8fc0e7f() {
+    let digest = "3765c9a0ef8b6e4f7f953d262216f02a334c89a10cab680635ea590431515518";
+    let gold_digest = "350ba5d6cca39499753bae68f238a189dadc506e3778fe9efeac95b0b132d2f1";
+    open_with_facts::<Sled>("8fc0e7f", digest, gold_digest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn redb_of_8fc0e7f() {
+    let digest = "cb630fce828c6c240e82e4f7f60446eb0073567b3bcd68c42c10cba8c58f67f4";
+    let gold_digest = "182b03f8fc6533db8ab0166bfd28e0e5b745290ddb9c1b22380e0dc822023175";
+    open_with_facts::<Redb>("8fc0e7f", digest, gold_digest).await;
+}
+
+#[cfg(feature = "rocksdb")]
+#[tokio::test(flavor = "multi_thread")]
+async fn rocksdb_of_8fc0e7f() {
+    let digest = "97f0ffd8baca632f104c2cf166420b08020b74233c5f8631577bdabb89f0e001";
+    let gold_digest = "21936b88836ad91afbcf73018f2d9b694bb7123497e4550d3f3c79749d1e2391";
+    open_with_facts::<d_engine::rocksdb::RocksDb>("8fc0e7f", digest, gold_digest).await;
+}

@@ -409,7 +409,7 @@ pub(super) const STEPS: &[Step] = &[
         Backup,
         "backup-binary",
         "the binary with continuous backup; the programs and backups of the released versions",
-        Tests(concat!(backup!(), released_backup!(), "--test=backup --test=v0_3_1_backup --test=v0_3_2_backup --test=v0_3_3_backup")),
+        Tests(concat!(backup!(), released_backup!(), "--test=backup --test=v0_3_1_backup --test=v0_3_2_backup --test=v0_3_3_backup --test=v0_3_4_backup")),
     ),
     step(
         Backup,

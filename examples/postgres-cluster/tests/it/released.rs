@@ -1,4 +1,4 @@
-//! A database that a released version wrote.
+//! Databases that released versions wrote.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -10,9 +10,19 @@ use postgres_cluster::server::Server;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_database_of_2beae93_opens_whole() {
+    open_whole("2beae93/postgres.tar.zst", &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_databases_of_8fc0e7f_open_whole() {
+    open_whole("8fc0e7f/postgres.tar.zst", &[("log", "postgres")]).await;
+    open_whole("8fc0e7f/postgres-file-log.tar.zst", &[("log", "file")]).await;
+}
+
+async fn open_whole(archive: &str, options: &[(&str, &str)]) {
     let unpacked = tempfile::tempdir().unwrap();
     let dir = unpacked.path();
-    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/data/2beae93/postgres.tar.zst");
+    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/data").join(archive);
     let decoder = ruzstd::decoding::StreamingDecoder::new(File::open(packed).unwrap()).unwrap();
     tar::Archive::new(decoder).unpack(dir).unwrap();
 
@@ -24,6 +34,7 @@ async fn the_database_of_2beae93_opens_whole() {
 
     for _ in 0..2 {
         let config = NodeConfig::for_dir(dir.join("node")).backend_option("url", server.url());
+        let config = options.iter().fold(config, |config, (name, value)| config.backend_option(*name, *value));
         let node = Node::builder(config.request_timeout_ms(60_000)).backend::<Postgres>().start().await.unwrap();
         node.wait_ready(Duration::from_secs(60)).await.unwrap();
         assert_eq!(node.count(Range::all()).await.unwrap().count, 41);
