@@ -20,7 +20,7 @@
 // The words of the file that CHAOS_SWITCHES names, in the order of `Switch` in `shim.rs`.
 enum {
     LOADED, READ_ERRORS, READ_ONLY, OVER_QUOTA, STALLED, STALLED_DATA, DATA_ERRORS, FSYNC_DELAY_MS, LOOKUP_DELAY_MS, CLOCK_OFFSET_S,
-    FIRST_ADDRESS, SWITCHES
+    HANG_BEFORE_SNAPSHOT, HANG_AFTER_SNAPSHOT, FIRST_ADDRESS, SWITCHES
 };
 
 // How soon a delay in progress notices that its switch has changed.
@@ -136,9 +136,26 @@ FAILS_IF(write_fails(file, NULL), ssize_t, pwrite64, (int file, const void *from
 FAILS_IF(write_fails(file, NULL), int, ftruncate64, (int file, off64_t len), (file, len))
 FAILS_IF(fsync_fails(file), int, fsync, (int file), (file))
 FAILS_IF(fsync_fails(file), int, fdatasync, (int file), (file))
-FAILS_IF(write_fails(-1, to), int, rename, (const char *from, const char *to), (from, to))
 FAILS_IF(write_fails(-1, path), int, unlink, (const char *path), (path))
 FAILS_IF(access(path, F_OK) && write_fails(-1, path), int, mkdir, (const char *path, mode_t mode), (path, mode))
+
+// Clears the switch, which shows that the thread has arrived, and never returns.
+static void hang_if(int which) {
+    if (!switches[which]) return;
+    switches[which] = 0;
+    for (;;) pause();
+}
+
+// A snapshot exists from the moment at which `building` is renamed to its index.
+int rename(const char *from, const char *to) {
+    NEXT(rename);
+    if (write_fails(-1, to)) return -1;
+    int keeps_snapshot = strcmp(basename(from), "building") == 0 && basename(to)[0] == '0';
+    if (keeps_snapshot) hang_if(HANG_BEFORE_SNAPSHOT);
+    int result = next(from, to);
+    if (keeps_snapshot) hang_if(HANG_AFTER_SNAPSHOT);
+    return result;
+}
 
 int open64(const char *path, int flags, ...) {
     NEXT(open64);

@@ -47,6 +47,10 @@ pub(crate) enum Switch {
     LookupDelay,
     /// Seconds that are added to the wall clock.
     ClockOffset,
+    /// The next snapshot hangs just before it is recorded. The library then clears the switch.
+    HangBeforeSnapshot,
+    /// The same just after it is recorded, and so before the log is purged.
+    HangAfterSnapshot,
     /// The machine that [`MEMBERS`] lists first.
     FirstAddress,
 }

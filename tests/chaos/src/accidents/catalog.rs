@@ -5,6 +5,7 @@
 use std::io;
 use std::time::Duration;
 
+use super::local_snapshots;
 use super::machine::Machine;
 use super::scripts;
 use super::site::Site;
@@ -30,6 +31,8 @@ pub(super) struct Accident {
     pub(super) needs_tmpfs: bool,
     /// Whether a victim falls behind, and receives the leader's snapshot.
     pub(super) needs_snapshot: bool,
+    /// Whether the nodes set `snapshot.checkpoints`. Their engine is then redb by default.
+    pub(super) needs_local_snapshots: bool,
     /// Whether a new node joins.
     pub(super) adds_node: bool,
 }
@@ -71,6 +74,7 @@ const PLAIN: Accident = Accident {
     needs_ballast: false,
     needs_tmpfs: false,
     needs_snapshot: false,
+    needs_local_snapshots: false,
     adds_node: false,
 };
 
@@ -113,12 +117,25 @@ pub(super) const ACCIDENTS: &[Accident] = &[
     },
     Accident { name: "repair", begin: All(scripts::begin_rejoin), harm: Harm::Emptied, needs_ballast: true, ..PLAIN },
     Accident { name: "restarts", begin: All(scripts::restart_often), ..PLAIN },
+    Accident {
+        name: "crashed-purge",
+        begin: All(local_snapshots::crash_around_purge),
+        needs_local_snapshots: true,
+        ..PLAIN
+    },
     // Volumes and files
     Accident {
         name: "cloned",
         begin: All(scripts::start_clones),
         end: All(scripts::stop_clones),
         harm: Harm::Cloned,
+        ..PLAIN
+    },
+    Accident {
+        name: "rolled-back",
+        begin: All(local_snapshots::roll_back),
+        harm: Harm::Damaged,
+        needs_local_snapshots: true,
         ..PLAIN
     },
     Accident {

@@ -51,6 +51,13 @@ pub(super) const LIMITS: &[Limit] = &[
         allows: &[Operator],
     },
     Limit {
+        name: "a single node with snapshot.checkpoints loses data",
+        reason: "it keeps no second copy",
+        outcome: "it says that it needs a peer or a backup, and deletes nothing",
+        applies: |trial, _| trial.layout == Layout::Alone,
+        allows: &[Operator],
+    },
+    Limit {
         name: DISPUTE,
         reason: "no majority can tell which of the remaining states is correct; a node also differs once it has installed a \
                  diverged leader's snapshot",

@@ -117,6 +117,10 @@ impl Machine {
         self.directory.join("log")
     }
 
+    pub(super) fn has_logged(&self, is_meant: impl Fn(&str) -> bool) -> bool {
+        String::from_utf8_lossy(&fs::read(self.log()).unwrap_or_default()).lines().any(is_meant)
+    }
+
     /// The latest error with which the node has exited.
     pub(super) fn last_error(&self) -> Option<String> {
         let log = fs::read(self.log()).ok()?;
@@ -214,6 +218,23 @@ impl Machine {
         (self.node, self.flags) = (original.node, original.flags.clone());
         unless_missing(fs::copy(original.identity_file(), self.identity_file()).map(drop))?;
         copy_dir(&original.data(), &self.data())
+    }
+
+    /// Stops the node, and saves a copy of its key-value store under this name. False if it has none.
+    pub(super) fn save_store(&mut self, name: &str) -> io::Result<bool> {
+        self.stop()?;
+        let store = self.data().join("kv");
+        if !store.exists() {
+            return Ok(false);
+        }
+        copy_dir(&store, &self.directory.join(name)).map(|()| true)
+    }
+
+    /// Stops the node, and replaces its key-value store with a saved one. The log and the snapshots stay.
+    pub(super) fn restore_store(&mut self, name: &str) -> io::Result<()> {
+        self.stop()?;
+        unless_missing(fs::remove_dir_all(self.data().join("kv")))?;
+        copy_dir(&self.directory.join(name), &self.data().join("kv"))
     }
 
     /// Gives a machine that has not started yet a disk that can be filled.

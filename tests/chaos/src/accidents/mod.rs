@@ -3,6 +3,7 @@
 //! `catalog` lists the accidents, `plan` combines them into trials, and `findings` states the rules. Each trial runs with automatic
 //! repair off and then on. `limits` lists the trials that cannot satisfy a rule.
 
+mod alone;
 mod backup;
 mod catalog;
 mod checks;
@@ -11,6 +12,7 @@ mod findings;
 mod ledger;
 pub(crate) mod life;
 mod limits;
+mod local_snapshots;
 mod machine;
 mod plan;
 mod rig;

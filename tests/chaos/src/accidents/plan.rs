@@ -22,6 +22,9 @@ const SAMPLE: &[&str] = &[
     "over-quota@all",
     "stopped-store@leader",
     "less-memory@follower",
+    "crashed-purge@leader",
+    "rolled-back@follower",
+    "alone:damaged-state@leader",
     "flipped-state@leader+emptied@follower",
     "cloned@leader+killed@leader",
     "repair@leader+emptied@leader",
@@ -29,6 +32,9 @@ const SAMPLE: &[&str] = &[
     "grown:emptied@leader+late-network@leader",
     "seeded:reinstalled@leader+late-network@leader",
 ];
+
+/// The only trials of a single node.
+const ALONE: [&str; 2] = ["alone:damaged-state@leader", "alone:rolled-back@leader"];
 
 #[derive(Clone)]
 pub(super) struct Trial {
@@ -46,6 +52,8 @@ pub(super) enum Layout {
     Grown,
     /// Each node lists all three as seeds, and has no `--id`.
     Seeded,
+    /// Node 1 is the only member.
+    Alone,
 }
 
 impl Layout {
@@ -59,6 +67,7 @@ impl Layout {
             Self::Listed => "",
             Self::Grown => "grown:",
             Self::Seeded => "seeded:",
+            Self::Alone => "alone:",
         }
     }
 }
@@ -115,7 +124,8 @@ pub(super) fn singles(round: Option<usize>) -> Vec<Trial> {
         };
         layouts.into_iter().map(move |layout| Trial { strikes: vec![(accident, place)], layout, engine: None })
     };
-    (round.unwrap_or(0)..).zip(strikes).flat_map(trials).collect()
+    let alone = ALONE.map(|name| name.parse().expect("a test parses the singles"));
+    (round.unwrap_or(0)..).zip(strikes).flat_map(trials).chain(alone).collect()
 }
 
 /// Every pair on different nodes, and every pair of different accidents on one node; or one round's share of them.
@@ -183,7 +193,7 @@ impl FromStr for Trial {
             Some((accident, Place::ALL.into_iter().find(|known| known.name() == place)?))
         };
         let layout = [Layout::Grown, Layout::Seeded].into_iter().find(|layout| name.starts_with(layout.prefix()));
-        let layout = layout.unwrap_or(Layout::Listed);
+        let layout = layout.unwrap_or(if ALONE.contains(&name) { Layout::Alone } else { Layout::Listed });
         let strikes = name[layout.prefix().len()..].split('+').map(strike).collect::<Option<_>>();
         let strikes = strikes.ok_or_else(|| format!("{name} is not a trial; --list shows the names"))?;
         Ok(Self { strikes, layout, engine: None })
@@ -202,6 +212,7 @@ mod tests {
             assert_eq!(name.parse::<Trial>().unwrap().to_string(), name);
         }
         assert_eq!(pairs(None).len(), ACCIDENTS.len().pow(2));
+        assert!("alone:full@leader".parse::<Trial>().is_err());
         assert!("full@nobody".parse::<Trial>().is_err());
     }
 

@@ -39,8 +39,10 @@ pub(super) fn flags(trial: &Trial, repairs: bool) -> Vec<String> {
     let fixed = SETTINGS.iter().chain(trial.any(|accident| accident.needs_ballast).then_some(&SLOW_TRANSFERS));
     let varying = [format!("snapshot.bytes={SNAPSHOT_BYTES}"), format!("repair.automatic={repairs}")];
     let settings = fixed.map(|setting| (*setting).to_owned()).chain(varying).map(|setting| format!("--set={setting}"));
-    let engine = trial.engine.iter().flat_map(|engine| crate::nodes::engine_flags(engine));
-    settings.chain(engine).collect()
+    let is_local = trial.layout == Layout::Alone || trial.any(|accident| accident.needs_local_snapshots);
+    let engine =
+        trial.engine.as_deref().or(is_local.then_some("redb")).into_iter().flat_map(crate::nodes::engine_flags);
+    settings.chain(engine).chain(is_local.then(|| "--set=snapshot.checkpoints=true".to_owned())).collect()
 }
 
 /// Starts the nodes and the clients. Returns the cluster's id.
@@ -80,6 +82,7 @@ fn form(site: &mut Site, trial: &Trial) -> io::Result<()> {
             Layout::Listed => format!("--peers={founders}"),
             Layout::Grown => format!("--join={founder}"),
             Layout::Seeded => format!("--seeds={founders}"),
+            Layout::Alone => return Err(io::Error::other("a single node forms no cluster of three")),
         };
         site.machine(node).flags.extend((!is_grown || node != 1).then_some(flag));
         site.machine(node).power_on()?;

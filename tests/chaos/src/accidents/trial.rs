@@ -7,13 +7,14 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
+use super::alone;
 use super::backup;
 use super::catalog::Harm;
 use super::checks::{self, Outcome};
 use super::findings::{Findings, Rule, Violation};
 use super::ledger::Ledger;
 use super::limits::{Allowance, Limits};
-use super::plan::Trial;
+use super::plan::{Layout, Trial};
 use super::rig::Rig;
 use super::scripts;
 use super::setup;
@@ -97,6 +98,9 @@ fn carry_out(
     without_repair: Option<Outcome>,
     directory: &Path,
 ) -> io::Result<Outcome> {
+    if trial.layout == Layout::Alone {
+        return alone::carry_out(site, trial);
+    }
     site.rig.backs_up.then(|| backup::configure(site, directory)).transpose()?;
     let cluster = setup::set_up(site, trial, limits.allow(Allowance::SecondCluster))?;
     let witness = site.rig.backs_up.then(|| backup::Witness::start(site, directory, cluster)).transpose()?;

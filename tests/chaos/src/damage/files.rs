@@ -132,6 +132,16 @@ pub(crate) fn flip(data: &Path, role: Role, value: &[u8]) -> io::Result<bool> {
     Ok(is_found)
 }
 
+/// Whether the key-value store holds `value`, or one that was set aside does.
+pub(crate) fn is_in_any_store(data: &Path, value: &[u8]) -> io::Result<bool> {
+    for file in files(data, Path::new(""))?.iter().filter(|file| file.iter().any(|part| part == "kv")) {
+        if fs::read(data.join(file))?.windows(value.len()).any(|found| found == value) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Overwrites the whole log and hard state.
 pub(crate) fn ruin(data: &Path) -> io::Result<()> {
     for (role, file) in files_in_use(data)? {
