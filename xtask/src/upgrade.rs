@@ -21,6 +21,9 @@ pub(crate) const RELEASED: [(&str, u32); 6] = [
 const PROGRAMS: [(&str, &str, Option<&str>); 2] =
     [("d-engine-cli", "d-engine", None), ("d-engine-chaos", "chaos-bank", Some("--app"))];
 
+/// The last release also shares a cluster with nodes that take local snapshots.
+const LOCAL_SNAPSHOTS: (&str, &str, Option<&str>) = ("d-engine-cli", "d-engine", Some("--engine=redb+checkpoints"));
+
 /// Whether the history has the released versions, which a shallow clone lacks.
 pub(crate) fn is_in_history() -> bool {
     let exists = |(commit, _): &(&str, u32)| {
@@ -39,9 +42,12 @@ pub(crate) fn upgrade(arguments: &[String]) -> Result<(), Failed> {
             missing.display()
         )));
     }
+    let [.., (last, _)] = RELEASED;
+    let names_engine = arguments.iter().any(|argument| argument.starts_with("--engine"));
     for (commit, level) in RELEASED {
-        for (package, binary, flag) in PROGRAMS.into_iter().filter(|(.., flag)| flag.is_none() || level >= 3) {
-            println!("upgrading {binary} from {}", &commit[..7]);
+        let programs = PROGRAMS.into_iter().filter(|(.., flag)| flag.is_none() || level >= 3);
+        for (package, binary, flag) in programs.chain((commit == last && !names_engine).then_some(LOCAL_SNAPSHOTS)) {
+            println!("upgrading {binary} from {} {}", &commit[..7], flag.unwrap_or_default());
             let mut command = Command::new(&chaos);
             command
                 .arg("--upgrade-from")

@@ -164,6 +164,10 @@ impl Nodes {
         self.legacy.as_deref() == Some(self.program(id))
     }
 
+    pub(crate) fn sets_checkpoints(&self) -> bool {
+        self.engine.as_ref().is_some_and(|engine| engine.ends_with("+checkpoints"))
+    }
+
     /// Sets the program that a node runs from its next start on.
     pub(crate) fn set_program(&mut self, id: Id, program: &Path) {
         self.programs.insert(id, program.to_owned());
@@ -282,6 +286,13 @@ impl Nodes {
         }
         found
     }
+}
+
+/// Whether the newest snapshot in a data directory is a local one.
+pub(crate) fn has_local_snapshot(data: &Path) -> bool {
+    let entries = fs::read_dir(data.join("snapshots")).into_iter().flatten().flatten();
+    let kept = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with('0'));
+    kept.map(|entry| entry.path()).max().is_some_and(|newest| d_engine_core::snapshot::local::is_in(&newest))
 }
 
 /// The same command with `RLIMIT_DATA` set from its start, and without core dumps.

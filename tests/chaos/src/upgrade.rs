@@ -12,6 +12,7 @@ use tokio::time::sleep;
 
 use crate::faults::{Cluster, POLL_INTERVAL, RECOVERY_TIMEOUT, STOP_TIMEOUT};
 use crate::network::Id;
+use crate::nodes::has_local_snapshot;
 use crate::report::Report;
 use crate::schedule::{Fault, Kind, Target};
 
@@ -60,6 +61,9 @@ impl Upgrade {
             let program = if upgraded.contains(&id) { &self.todays } else { &self.released };
             if cluster.nodes.program(id) != program {
                 let kind = if upgraded.contains(&id) { "upgrade" } else { "downgrade" };
+                if !upgraded.contains(&id) {
+                    cluster.take_local_snapshot(id, report).await?;
+                }
                 cluster.nodes.set_program(id, program);
                 cluster.restart(id).await.map_err(|why| format!("{kind} of node {id}: {why}"))?;
                 report.count_fault(kind.to_owned(), true);
@@ -76,6 +80,9 @@ impl Upgrade {
             let Some(leader) = leaders.first() else { continue };
             let replica = others.last().or(leaders.last()).unwrap_or(leader);
             cluster.lead(*leader).await?;
+            if upgraded.contains(leader) {
+                cluster.take_local_snapshot(*leader, report).await?;
+            }
             for (kind, node) in [(Kind::Replace, replica), (Kind::Kill, leader)] {
                 // The first node is downgraded later, which requires a directory that the released version has created.
                 if kind == Kind::Replace && upgraded.contains(node) && cluster.nodes.ids().first() == Some(node) {
@@ -103,6 +110,21 @@ impl Cluster {
         self.nodes.processes.stop(node, STOP_TIMEOUT).await?;
         self.nodes.start(node, false, &self.network)?;
         self.until_caught_up().await
+    }
+
+    /// With `snapshot.checkpoints`, waits until the node's newest snapshot is one that it cannot send.
+    async fn take_local_snapshot(&mut self, node: Id, report: &mut Report) -> Result<(), String> {
+        if !self.nodes.sets_checkpoints() {
+            return Ok(());
+        }
+        let started = Instant::now();
+        while !has_local_snapshot(&self.nodes.processes.data(node)) {
+            // After a failure, the next pass asks again.
+            let _ = self.client.make_snapshot_of(self.nodes.address(node)).await;
+            self.keep_waiting(started, RECOVERY_TIMEOUT, "a local snapshot").await?;
+        }
+        report.count("local snapshots before a transfer or a downgrade", 1);
+        Ok(())
     }
 
     /// A command that the released version cannot read would stop its nodes.
