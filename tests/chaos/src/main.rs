@@ -110,6 +110,7 @@ struct Arguments {
     #[arg(long, conflicts_with_all = ["secure", "etcd", "degraded", "memory_mib", "program"])]
     app: bool,
     /// The storage engine of the nodes, as in `d-engine serve --engine`; it must keep its data when a node is killed.
+    /// NAME+checkpoints also sets `snapshot.checkpoints`.
     /// --corruptions accepts several, and uses them in turn; --accidents runs every trial on each, unless --round is given
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     engine: Vec<String>,
@@ -200,7 +201,13 @@ impl Arguments {
     }
 
     fn program(&self) -> std::io::Result<PathBuf> {
-        let name = if self.app { "chaos-bank" } else { "d-engine" };
+        let name = if self.app {
+            "chaos-bank"
+        } else if self.large.documents {
+            "rocksdb-cluster"
+        } else {
+            "d-engine"
+        };
         self.program.clone().map_or_else(|| Ok(std::env::current_exe()?.with_file_name(name)), Ok)
     }
 

@@ -542,19 +542,21 @@ pub(super) const STEPS: &[Step] = &[
     on_rocksdb(
         Soak,
         "chaos-large",
-        "four times as much data as memory, on RocksDB with and without checkpoints, redb and sled",
+        "four times as much data as memory, on sled, the document store, and RocksDB and redb with and without checkpoints",
         Programs(&[
             "chaos --json --large --seed={1+1r} --engine=rocksdb",
             "chaos --json --large --seed={1+1r} --engine=rocksdb+checkpoints",
             "chaos --json --large --seed={1+1r} --engine=redb",
+            "chaos --json --large --seed={1+1r} --engine=redb+checkpoints",
             "chaos --json --large --seed={1+1r} --engine=sled",
+            "chaos --json --large --seed={1+1r} --documents",
         ]),
     ),
     on_rocksdb(
         Soak,
         "accidents-engines",
-        "the sample of operating accidents on RocksDB with and without checkpoints, redb and sled",
-        Programs(&["chaos --json --accidents=sample --engine=rocksdb,rocksdb+checkpoints,redb,sled"]),
+        "the sample of operating accidents on sled, and on RocksDB and redb with and without checkpoints",
+        Programs(&["chaos --json --accidents=sample --engine=rocksdb,rocksdb+checkpoints,redb,redb+checkpoints,sled"]),
     ),
     on_rocksdb(
         Soak,

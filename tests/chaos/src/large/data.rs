@@ -3,14 +3,16 @@
 //! Writes use a session and wait for their outcome, so each key has exactly one correct value. A value is a slice of fixed noise, so
 //! it does not compress, and costs nothing to generate and one `memcmp` to check.
 
+mod as_documents;
+
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use d_engine_net::{Delete, Put, Range, Txn};
+use d_engine_net::{Delete, Put, Range, ReadMode, Txn};
 use fastrand::Rng;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::progress::Requests;
+use super::progress::{Machine, Requests};
 
 /// The default of `limits.max_value_bytes`.
 const VALUE_LEN_MAX: usize = 1 << 20;
@@ -75,6 +77,8 @@ pub(super) struct Table {
     value_len: usize,
     lease: Option<u64>,
     values: Vec<Option<Value>>,
+    /// Rises whenever rows are written or deleted.
+    changes: u64,
     rng: Rng,
 }
 
@@ -98,7 +102,7 @@ impl Table {
     const SAMPLE_DIVISOR: usize = 4;
 
     pub(super) fn new(name: &'static str, keys: usize, value_len: usize, rng: Rng) -> Self {
-        Self { name, value_len, lease: None, values: vec![None; keys], rng }
+        Self { name, value_len, lease: None, values: vec![None; keys], changes: 0, rng }
     }
 
     pub(super) fn bytes_max(&self) -> u64 {
@@ -125,8 +129,11 @@ impl Table {
 
     /// Writes new values as fast as the cluster accepts them. Small ones share a transaction, which saves CPU time.
     pub(super) async fn put(&mut self, requests: &Requests, rows: &[usize]) -> Result<(), String> {
-        let rows_per_request = (VALUE_LEN_MAX / 4 / self.value_len).clamp(1, 128);
-        self.change(requests, Change::Put, rows, rows_per_request).await
+        self.change(requests, Change::Put, rows, self.rows_per_request()).await
+    }
+
+    fn rows_per_request(&self) -> usize {
+        (VALUE_LEN_MAX / 4 / self.value_len).clamp(1, 128)
     }
 
     pub(super) async fn change(
@@ -141,6 +148,7 @@ impl Table {
             Change::Shrink => Some(4),
             Change::Delete => None,
         };
+        self.changes += u64::from(!rows.is_empty());
         for row in rows {
             self.values[*row] = len.map(|len| Value { offset: self.rng.usize(..NOISE_OFFSETS), len });
         }
@@ -149,6 +157,9 @@ impl Table {
     }
 
     async fn send(&self, requests: &Requests, rows: &[usize]) -> Result<(), String> {
+        if requests.machine == Machine::Documents {
+            return self.send_documents(requests, rows).await;
+        }
         let client = &requests.client;
         if let [row] = *rows {
             return match self.put_of(row) {
@@ -184,12 +195,18 @@ impl Table {
 
     /// Checks one value with a linearizable read.
     pub(super) async fn check_row(&self, requests: &Requests, row: usize) -> Result<(), String> {
+        if requests.machine == Machine::Documents {
+            return self.check_document(requests, row, ReadMode::Linearizable).await;
+        }
         let found = requests.send(|| requests.client.get(self.key(row))).await?;
         self.compare_value(row, found.value.as_deref())
     }
 
     /// Checks every key and value with local reads, so the node must have caught up.
     pub(super) async fn check(&self, requests: &Requests, scan: Scan) -> Result<(), String> {
+        if requests.machine == Machine::Documents {
+            return self.check_documents(requests).await;
+        }
         let client = &requests.client;
         let mut range = Range::prefix(self.name).local();
         let mut rows = self.rows();

@@ -4,6 +4,7 @@
 //! After a failure, the next phase gets a new cluster, so that one fault does not hide the others.
 
 mod data;
+mod documents;
 mod phases;
 mod progress;
 mod site;
@@ -16,11 +17,13 @@ use clap::ValueEnum;
 use crate::report::Report;
 use data::Data;
 use phases::{Phase, Trial};
+use progress::Machine;
 use site::{Setup, Site};
 
 const ENGINE: &str = "redb";
-/// redb's limit is below the manual's bound, because the time of a run grows with it. With 96 MiB, ordinary writes abort a node.
-const REDB_MEMORY_MIB: u64 = 128;
+/// The limit for redb and the document store is below the manual's bound, because the time of a run grows with it. With 96 MiB,
+/// ordinary writes abort a node on redb.
+const LOW_MEMORY_MIB: u64 = 128;
 /// The manual's bound for the cache of these nodes. RocksDB's write buffers and the second database of a sled copy do not shrink
 /// with the limit.
 const MEMORY_MIB: u64 = 208;
@@ -40,6 +43,9 @@ pub(crate) struct Large {
     /// Runs the phases of --large only with history off, or only with history on
     #[arg(long, value_enum, requires = "large")]
     history: Option<History>,
+    /// Runs --large on the document store of examples/rocksdb-cluster, a state machine with its own database
+    #[arg(long, requires = "large", conflicts_with_all = ["history", "engine"])]
+    pub(crate) documents: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -54,7 +60,8 @@ impl Large {
         let phases: Vec<String> = self.phases.iter().map(name).collect();
         let phases = if phases.is_empty() { String::new() } else { format!(" --phases {}", phases.join(",")) };
         let history = self.history.map(|history| format!(" --history {}", name(&history))).unwrap_or_default();
-        format!("--large{phases}{history}")
+        let documents = if self.documents { " --documents" } else { "" };
+        format!("--large{documents}{phases}{history}")
     }
 
     pub(crate) async fn run(
@@ -65,13 +72,22 @@ impl Large {
         directory: &Path,
         report: &mut Report,
     ) -> Result<(), String> {
-        let engine = engine.unwrap_or(ENGINE);
-        if matches!(engine, "file" | "mem") {
+        let machine = if self.documents { Machine::Documents } else { Machine::KeyValue };
+        if let Some(phase) = self.phases.iter().find(|phase| !Phase::all_for(machine).contains(phase)) {
+            return Err(format!("the phase {} requires the key-value store; omit it or --documents", name(phase)));
+        }
+        if let Some(engine @ ("file" | "mem")) = engine {
             return Err(format!(
                 "the {engine} engine keeps its data in memory; use redb, rocksdb or sled with --large"
             ));
         }
-        let memory_mib = memory_mib.unwrap_or(if engine == "redb" { REDB_MEMORY_MIB } else { MEMORY_MIB });
+        // The document store uses the engine only for its log.
+        let engine = engine.unwrap_or(if self.documents { "file" } else { ENGINE });
+        let memory_mib = memory_mib.unwrap_or(if self.documents || engine.starts_with("redb") {
+            LOW_MEMORY_MIB
+        } else {
+            MEMORY_MIB
+        });
         if !(64..=2048).contains(&memory_mib) {
             return Err("--large requires a --memory-mib from 64 to 2048".to_owned());
         }
@@ -79,9 +95,11 @@ impl Large {
         report.keys = data.keys();
         report.count("memory limit in MiB", memory_mib);
         report.count("live data in MiB", data.bytes_max(false) >> 20);
-        for history in self.history.map_or(vec![History::Off, History::On], |history| vec![history]) {
+        let only = if self.documents { Some(History::Off) } else { self.history };
+        for history in only.map_or(vec![History::Off, History::On], |history| vec![history]) {
             let data_bytes = data.bytes_max(history == History::On);
-            let setup = Setup { program: program.to_owned(), engine: engine.to_owned(), memory_mib, data_bytes };
+            let setup =
+                Setup { program: program.to_owned(), engine: engine.to_owned(), machine, memory_mib, data_bytes };
             self.run_phases(&setup, history, directory, report).await?;
         }
         Ok(())
@@ -95,7 +113,7 @@ impl Large {
         directory: &Path,
         report: &mut Report,
     ) -> Result<(), String> {
-        let mut remaining = if self.phases.is_empty() { Phase::value_variants() } else { &self.phases };
+        let mut remaining = if self.phases.is_empty() { Phase::all_for(setup.machine) } else { &self.phases };
         while !remaining.is_empty() {
             let cluster = format!("history-{}-{}", name(&history), report.violations.len());
             let site = Site::start(setup.clone(), directory.join(cluster)).await?;

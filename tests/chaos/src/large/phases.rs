@@ -15,10 +15,10 @@ use tokio::process::Child;
 use tokio::time::sleep;
 
 use super::data::{Change, Data, LEASE, Scan, Table};
-use super::progress::Requests;
+use super::progress::{Machine, Requests, TICK};
 use super::site::{CACHE_SETTING, Site, settled_disk_bytes};
 use crate::network::Id;
-use crate::nodes::{LOOPBACK_IP, engine_flags};
+use crate::nodes::{LOOPBACK_IP, engine_flags, has_local_snapshot};
 
 /// The pause between the writes of the background client.
 const BACKGROUND_PAUSE: Duration = Duration::from_millis(100);
@@ -53,6 +53,18 @@ pub(super) enum Phase {
     Delete,
 }
 
+impl Phase {
+    pub(super) fn all_for(machine: Machine) -> &'static [Self] {
+        match machine {
+            Machine::KeyValue => Self::value_variants(),
+            // It has no ranges, transactions or leases.
+            Machine::Documents => {
+                &[Self::Grow, Self::Overwrite, Self::Backup, Self::Replace, Self::Install, Self::Replay]
+            }
+        }
+    }
+}
+
 /// One cluster and what it must hold.
 pub(super) struct Trial {
     pub(super) site: Site,
@@ -75,7 +87,7 @@ impl Trial {
     /// Runs a phase while another client reads and writes, and checks the data.
     pub(super) async fn run(&mut self, phase: Phase, is_last: bool) -> Result<(), String> {
         // This client's progress must not hide a phase that hangs.
-        let requests = Requests::new(&self.site.cluster.nodes.addresses(), Rc::default())?;
+        let requests = Requests::new(&self.site.cluster.nodes.addresses(), self.requests.machine, Rc::default())?;
         let is_done = Cell::new(false);
         let mut background = pin!(read_and_write(self.background.clone(), &requests, &is_done));
         let node = tokio::select! {
@@ -104,7 +116,7 @@ impl Trial {
         let follower = (leader + self.rng.u64(..2)) % 3 + 1;
         let node = if phase == Phase::Overwrite { leader } else { follower };
         match phase {
-            Phase::Grow => {}
+            Phase::Grow => self.check_snapshot_kind(node).await?,
             Phase::Overwrite => self.overwrite(node).await?,
             Phase::Backup => self.back_up().await?,
             Phase::Replace => self.replace(node).await?,
@@ -139,7 +151,7 @@ impl Trial {
             self.site.wait("turning history on", keep).await?;
         }
         self.compact().await?;
-        if !self.data.leased.missing().is_empty() {
+        if requests.machine == Machine::KeyValue && !self.data.leased.missing().is_empty() {
             let grant = requests.send(|| requests.client.lease_grant_as(LEASE, LEASE_TTL));
             self.site.wait("granting the lease", grant).await?;
         }
@@ -147,6 +159,24 @@ impl Trial {
             self.site.wait("writing the data", table.put(&requests, &table.missing())).await?;
         }
         Ok(())
+    }
+
+    /// A node that falls back to ordinary snapshots would pass every phase without testing local ones.
+    async fn check_snapshot_kind(&mut self, node: Id) -> Result<(), String> {
+        let nodes = &self.site.cluster.nodes;
+        if !nodes.sets_checkpoints() && self.requests.machine != Machine::Documents {
+            return Ok(());
+        }
+        let data = nodes.processes.data(node);
+        let address = nodes.address(node).to_owned();
+        let poll = async {
+            while !has_local_snapshot(&data) {
+                self.requests.insist(|| self.requests.client.make_snapshot_of(&address)).await;
+                sleep(TICK).await;
+            }
+            Ok(())
+        };
+        self.site.wait(&format!("waiting for a local snapshot on node {node}"), poll).await
     }
 
     /// Discards the history, so that the data stays within the size that the disks were chosen for.

@@ -21,7 +21,16 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3600);
 #[derive(Clone)]
 pub(super) struct Requests {
     pub(super) client: Client,
+    pub(super) machine: Machine,
     pub(super) progress: Rc<Progress>,
+}
+
+/// The state machine that the nodes run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Machine {
+    KeyValue,
+    /// The document store of `examples/rocksdb-cluster`.
+    Documents,
 }
 
 #[derive(Default)]
@@ -32,12 +41,12 @@ pub(super) struct Progress {
 }
 
 impl Requests {
-    pub(super) fn new(addresses: &[String], progress: Rc<Progress>) -> Result<Self, String> {
+    pub(super) fn new(addresses: &[String], machine: Machine, progress: Rc<Progress>) -> Result<Self, String> {
         let client = Client::with_options(addresses, ClientOptions::default().timeout(REQUEST_TIMEOUT));
-        Ok(Self { client: client.map_err(|error| error.to_string())?, progress })
+        Ok(Self { client: client.map_err(|error| error.to_string())?, machine, progress })
     }
 
-    /// Retries a request for as long as it fails without an effect.
+    /// Retries a request for as long as that is safe.
     pub(super) async fn send<T, F>(&self, request: impl Fn() -> F) -> Result<T, String>
     where
         F: Future<Output = Result<T, ClientError>>,
@@ -49,7 +58,9 @@ impl Requests {
                     self.progress.error.take();
                     return Ok(response);
                 }
-                Err(error @ (ClientError::Rejected { .. } | ClientError::Unknown)) => return Err(error.to_string()),
+                Err(error @ ClientError::Rejected { .. }) => return Err(error.to_string()),
+                // The document store recognises a retry itself.
+                Err(error @ ClientError::Unknown) if self.machine == Machine::KeyValue => return Err(error.to_string()),
                 Err(error) => self.progress.error.replace(Some(error)),
             };
             sleep(POLL_INTERVAL).await;

@@ -12,7 +12,8 @@ use d_engine_net::{CheckVerdict, NodeStatus};
 use tokio::process::Child;
 use tokio::time::{sleep, timeout};
 
-use super::progress::{Requests, TICK, WorkClock};
+use super::documents;
+use super::progress::{Machine, Requests, TICK, WorkClock};
 use crate::faults::Cluster;
 use crate::network::{Id, Network};
 use crate::nodes::{Nodes, with_memory_limit};
@@ -42,6 +43,7 @@ const QUOTE_LEN_MAX: usize = 400;
 pub(super) struct Setup {
     pub(super) program: PathBuf,
     pub(super) engine: String,
+    pub(super) machine: Machine,
     pub(super) memory_mib: u64,
     /// The largest size of the keys, values and history.
     pub(super) data_bytes: u64,
@@ -50,7 +52,7 @@ pub(super) struct Setup {
 impl Setup {
     /// `ulimit -d` also counts the thread stacks and buffers that RocksDB and sled reserve without touching them.
     fn ulimit_mib(&self) -> u64 {
-        self.memory_mib + if self.engine == "redb" { 0 } else { 48 }
+        self.memory_mib + if self.engine.starts_with("redb") { 0 } else { 48 }
     }
 
     /// What a settled node uses, plus room for the snapshot that it writes or receives.
@@ -95,9 +97,9 @@ impl Site {
         nodes.engine = Some(setup.engine.clone());
         nodes.memory_mib = Some(setup.ulimit_mib());
         let mut site = Self {
+            requests: Requests::new(&nodes.addresses(), setup.machine, Rc::default())?,
             setup,
             directory,
-            requests: Requests::new(&nodes.addresses(), Rc::default())?,
             cluster: Cluster::new(nodes, Network::new())?,
             disks: BTreeMap::new(),
             spawned: None,
@@ -132,12 +134,16 @@ impl Site {
 
     /// Requests to a single node.
     pub(super) fn requests_to(&self, address: &str) -> Result<Requests, String> {
-        Requests::new(&[address.to_owned()], Rc::clone(&self.requests.progress))
+        Requests::new(&[address.to_owned()], self.setup.machine, Rc::clone(&self.requests.progress))
     }
 
-    /// Commits a write, and returns its index and revision.
+    /// Commits a write, and returns its index and revision. The document store has no revisions.
     pub(super) async fn until_written(&mut self) -> Result<(u64, u64), String> {
         let requests = self.requests.clone();
+        if self.setup.machine == Machine::Documents {
+            let reply = self.wait("waiting for a write", documents::write(&requests, "written", 1, None)).await?;
+            return Ok((reply.at.index, 0));
+        }
         let put = self.wait("waiting for a write", requests.send(|| requests.client.put("written", ""))).await?;
         Ok((put.index, put.revision))
     }
