@@ -205,6 +205,7 @@ impl Raft {
         self.confirm_reads();
         self.maybe_commit();
         self.maybe_resume_change();
+        self.maybe_finish_catch_up();
         self.maybe_hand_over();
     }
 

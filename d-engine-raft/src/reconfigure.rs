@@ -14,6 +14,7 @@ use crate::{Answer, Body, Change, Mutant, NodeId, Rejection};
 /// How many entries a learner may lag when it is promoted, unless all of them are already in flight. It is small enough
 /// that the new voter barely delays commits.
 const CATCH_UP_ENTRIES: u64 = 1 << 12;
+const NOT_A_VOTER: &str = "the target node is not a voter in this cluster";
 
 /// A membership change whose final configuration has not committed.
 #[derive(Debug, Clone, Copy)]
@@ -40,10 +41,30 @@ pub(crate) struct Transfer {
     id: Option<u64>,
     to: NodeId,
     until: Duration,
-    is_sent: bool,
+    stage: Stage,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// Writes continue until the target shows that it is running and keeps up.
+    CatchingUp {
+        /// A confirmation round that started with the request. The target must echo it.
+        round: u64,
+        /// The end of the log at the time `since`.
+        goal: u64,
+        since: Duration,
+    },
+    /// Writes are held until the target has the whole log.
+    Draining,
+    /// TimeoutNow has been sent.
+    Sent,
 }
 
 impl Transfer {
+    pub(crate) fn holds_writes(&self) -> bool {
+        !matches!(self.stage, Stage::CatchingUp { .. })
+    }
+
     /// When to give up.
     pub(crate) fn until(&self) -> Duration {
         self.until
@@ -256,8 +277,8 @@ impl Raft {
         let transfer = leader.transfer.take();
         held.into_iter().for_each(|id| self.reject(id, Rejection::NotLeader { leader: None }));
         change.into_iter().for_each(|id| self.answer(Answer::Lost { id }));
-        let Some(Transfer { id: Some(id), to, is_sent, .. }) = transfer else { return };
-        if is_sent && failure.is_none() {
+        let Some(Transfer { id: Some(id), to, stage, .. }) = transfer else { return };
+        if stage == Stage::Sent && failure.is_none() {
             return self.answer(Answer::Transferred { id });
         }
         let why = failure.unwrap_or("it stepped down before the target node caught up");
@@ -265,15 +286,13 @@ impl Raft {
     }
 
     pub(crate) fn on_transfer(&mut self, id: u64, to: NodeId) {
-        let is_voter = self.membership().is_some_and(|membership| membership.voters().any(|node| node == to));
-        let RoleState::Leader(leader) = &self.role else {
+        let is_voter = self.is_eligible_target(to);
+        let until = self.now + self.config.election_timeout_max + self.request_disk_wait();
+        let RoleState::Leader(leader) = &mut self.role else {
             return self.reject(id, Rejection::NotLeader { leader: self.leader });
         };
         if !is_voter {
-            return self.reject(
-                id,
-                Rejection::NoTransfer { to, why: "the target node is not a voter in this cluster".into() },
-            );
+            return self.reject(id, Rejection::NoTransfer { to, why: NOT_A_VOTER.into() });
         }
         if leader.transfer.is_some_and(|transfer| transfer.id.is_some()) {
             return self.reject(id, Rejection::NoTransfer { to, why: "another transfer is in progress".into() });
@@ -281,21 +300,53 @@ impl Raft {
         if to == self.config.node {
             return self.answer(Answer::Transferred { id });
         }
-        self.begin_transfer(Some(id), to);
+        leader.round += 1;
+        leader.lease.sent(leader.round, self.now);
+        if let Some(progress) = leader.peers.get_mut(&to) {
+            progress.must_send = true;
+        }
+        let stage = Stage::CatchingUp { round: leader.round, goal: self.log.last().index, since: self.now };
+        leader.transfer = Some(Transfer { id: Some(id), to, until, stage });
+    }
+
+    fn is_eligible_target(&self, to: NodeId) -> bool {
+        self.membership().is_some_and(|membership| membership.voters().any(|node| node == to))
+    }
+
+    /// Starts to hold writes once the target of a requested transfer can take over at once. It catches up in passes, like a new
+    /// server (§4.2.1): the duration of one pass predicts how long the remaining entries will take.
+    pub(crate) fn maybe_finish_catch_up(&mut self) {
+        let RoleState::Leader(leader) = &self.role else { return };
+        let Some(transfer @ Transfer { id, to, stage: Stage::CatchingUp { round, goal, since }, .. }) = leader.transfer
+        else {
+            return;
+        };
+        let Some(progress) = leader.peers.get(&to).filter(|_| self.is_eligible_target(to)) else { return };
+        if progress.acked_round < round || progress.matched < goal {
+            return;
+        }
+        let was_quick = self.now <= since + self.config.election_timeout_min / 2 + self.request_disk_wait();
+        // A target that has every committed entry is as fast as the quorum, however slow that is.
+        if was_quick || progress.matched >= self.commit {
+            self.begin_transfer(id, to);
+        } else if let RoleState::Leader(leader) = &mut self.role {
+            let stage = Stage::CatchingUp { round, goal: self.log.last().index, since: self.now };
+            leader.transfer = Some(Transfer { stage, ..transfer });
+        }
     }
 
     /// Whether this leader rejects new writes because it is transferring leadership or retiring.
     pub(crate) fn is_handing_over(&self) -> bool {
-        matches!(&self.role, RoleState::Leader(leader) if leader.transfer.is_some() || leader.is_retiring)
+        matches!(&self.role, RoleState::Leader(leader) if leader.transfer.is_some_and(|it| it.holds_writes()) || leader.is_retiring)
     }
 
-    /// Starts a transfer. Proposals are rejected until the target takes over or the transfer times out.
+    /// Starts the handover itself. Proposals are rejected until the target takes over or the transfer times out.
     pub(crate) fn begin_transfer(&mut self, id: Option<u64>, to: NodeId) {
         // A leader that hands over because of its own disk must not assume that the target's disk is as slow.
         let disk_wait = if id.is_some() { self.request_disk_wait() } else { Duration::ZERO };
         let until = self.now + self.config.election_timeout_max + disk_wait;
         let RoleState::Leader(leader) = &mut self.role else { return };
-        leader.transfer = Some(Transfer { id, to, until, is_sent: false });
+        leader.transfer = Some(Transfer { id, to, until, stage: Stage::Draining });
         leader.heartbeat_at = leader.heartbeat_at.min(until);
         self.maybe_hand_over();
     }
@@ -305,9 +356,11 @@ impl Raft {
     pub(crate) fn maybe_hand_over(&mut self) {
         let last = self.log.last().index;
         let RoleState::Leader(leader) = &mut self.role else { return };
-        let Some(transfer) = leader.transfer.as_mut().filter(|transfer| !transfer.is_sent) else { return };
+        let Some(transfer) = leader.transfer.as_mut().filter(|transfer| transfer.stage == Stage::Draining) else {
+            return;
+        };
         let Some(progress) = leader.peers.get(&transfer.to).filter(|progress| progress.matched == last) else { return };
-        transfer.is_sent = true;
+        transfer.stage = Stage::Sent;
         if !self.config.breaks(Mutant::LeaseSurvivesTransfer) {
             leader.lease.end();
         }
@@ -320,12 +373,19 @@ impl Raft {
         let now = self.now;
         let RoleState::Leader(leader) = &mut self.role else { return };
         let over = leader.transfer.take_if(|transfer| now >= transfer.until);
-        if let Some(Transfer { id: Some(id), to, .. }) = over {
-            let why = "the target node did not become the leader within the election timeout; \
-                this node remains the leader"
-                .into();
-            self.reject(id, Rejection::NoTransfer { to, why });
-        }
+        let Some(Transfer { id: Some(id), to, stage, .. }) = over else { return };
+        let progress = leader.peers.get(&to).map(|progress| (progress.acked_round, progress.matched));
+        let why = match (stage, progress.filter(|_| self.is_eligible_target(to))) {
+            (_, None) => NOT_A_VOTER.to_owned(),
+            (Stage::CatchingUp { round, .. }, Some((echoed, _))) if echoed < round => {
+                "the target node does not respond".to_owned()
+            }
+            (Stage::CatchingUp { .. }, Some((_, matched))) => {
+                format!("the target node has not caught up, and is at entry {matched} of {}", self.log.last().index)
+            }
+            _ => "the target node did not become the leader within the election timeout".to_owned(),
+        };
+        self.reject(id, Rejection::NoTransfer { to, why: format!("{why}; this node remains the leader") });
     }
 
     /// The leader asks this node to take over.

@@ -374,7 +374,8 @@ impl Node {
 
     /// Transfers leadership to the voter `to`.
     ///
-    /// Writes are rejected as busy during the transfer, which takes at most one election timeout.
+    /// Writes continue until the target has responded and caught up, and then wait while it takes over. Each of the two steps may take
+    /// one election timeout.
     ///
     /// # Errors
     /// `Rejected` with [`MembershipError::NotTransferred`](crate::MembershipError::NotTransferred) means that the transfer failed; the

@@ -83,7 +83,8 @@ impl LeaderChecks {
                 None
             }
             Event::Input(Input::Propose { id, .. }) => {
-                if matches!(&raft.role, RoleState::Leader(leader) if leader.transfer.is_some()) {
+                if matches!(&raft.role, RoleState::Leader(leader) if leader.transfer.is_some_and(|it| it.holds_writes()))
+                {
                     self.must_refuse.push(*id);
                 }
                 None

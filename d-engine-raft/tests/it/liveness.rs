@@ -54,12 +54,14 @@ struct Node {
     raft: Raft,
     now: Duration,
     disk_answers: bool,
+    /// The confirmation round that responses echo.
+    round: u64,
 }
 
 impl Node {
     fn new(config: Config, restored: Restored) -> Self {
         let raft = Raft::new(config, restored, BOOT, Duration::ZERO).unwrap();
-        Self { raft, now: Duration::ZERO, disk_answers: true }
+        Self { raft, now: Duration::ZERO, disk_answers: true, round: 0 }
     }
 
     fn give(&mut self, input: Input) -> Vec<Action> {
@@ -105,7 +107,7 @@ impl Node {
     /// Delivers a response from `node` to the leader.
     fn reply(&mut self, node: NodeId, session: u64, outcome: AppendOutcome) -> Vec<Action> {
         let term = self.raft.status(self.now).term;
-        self.give(says(node, term, Body::AppendReply(AppendReply { session, round: 0, outcome })))
+        self.give(says(node, term, Body::AppendReply(AppendReply { session, round: self.round, outcome })))
     }
 
     fn accept_all(&mut self, nodes: std::ops::RangeInclusive<NodeId>) -> Vec<Action> {
@@ -410,6 +412,8 @@ fn a_transfer_cut_short_by_a_failure_is_not_reported_as_done() {
     let mut node = Node::new(Config::new(1, "n1:1"), directory(3, &[]));
     node.elect(3);
     node.give(Input::Transfer { id: 9, to: 3 });
+    node.round = 1;
+    assert_eq!(timeout_now(&node.accept_all(3..=3)), [3]);
     let actions = node.give(Input::StorageFailed { why: "input/output error".into() });
     assert_eq!(answers(&actions).iter().filter(|a| matches!(a, Answer::Transferred { .. })).count(), 0);
 }
@@ -421,6 +425,8 @@ fn changes_are_refused_during_a_transfer() {
     node.elect(3);
     node.accept_all(2..=2);
     node.give(Input::Transfer { id: 1, to: 3 });
+    node.round = 1;
+    assert_eq!(timeout_now(&node.accept_all(3..=3)), [3]);
     let change = Change::SetAddress { node: 2, address: "b:2".into() };
     let actions = node.give(Input::ChangeMembership { id: 2, base: None, change });
     assert!(

@@ -347,6 +347,8 @@ fn a_lease_ends_for_the_rest_of_the_term_with_a_transfer() {
     echo(&mut node, 2, round);
     assert!(node.status().lease_until.is_some());
     node.input(Input::Transfer { id: 1, to: 2 });
+    assert!(node.status().lease_until.is_some(), "the target has yet to respond");
+    node.accepts(2, 2);
     assert_eq!((node.status().lease_until, ready(&read_by_lease(&mut node, 1))), (None, vec![]));
     for _ in 0..20 {
         node.accepts(2, 2);

@@ -17,6 +17,7 @@ fn orders(out: &Out) -> Vec<u64> {
 fn a_leader_that_hands_over_takes_no_proposals_and_goes_on_reading() {
     let mut node = Node::leader(3, &[]);
     transfer(&mut node, 2);
+    node.accepts(2, 2);
     assert_eq!(node.propose(5).rejections(), [&Rejection::HandingOver]);
     node.input(Input::Read { id: 6, by_lease: false });
     assert_eq!(node.accepts(2, 2).answers(), [&Answer::ReadReady { id: 6, index: 2 }]);
@@ -31,6 +32,55 @@ fn the_target_is_told_once_it_has_the_whole_log() {
     assert_eq!(orders(&node.accepts(3, 3)), []);
     assert_eq!(orders(&node.accepts(2, 3)), [2]);
     assert_eq!(orders(&node.accepts(2, 3)), [], "once");
+}
+
+fn accepts_write(node: &mut Node) -> bool {
+    matches!(node.propose(9).answers()[..], [Answer::Accepted { .. }])
+}
+
+/// Commits a write with node 3 alone, and advances to the next heartbeat.
+fn write_without_target(node: &mut Node) -> Out {
+    assert!(accepts_write(node));
+    node.persist();
+    node.accepts(3, node.status().last.index);
+    node.timeout()
+}
+
+#[test]
+fn a_silent_or_stuck_target_holds_no_write_and_is_refused_with_the_reason() {
+    for (responds, reason) in [(false, "does not respond"), (true, "has not caught up, and is at entry 2 of")] {
+        let mut node = Node::leader(3, &[]);
+        if responds {
+            write_without_target(&mut node);
+        }
+        let mut out = transfer(&mut node, 2);
+        let end = node.now + node.config.election_timeout_max;
+        while node.now < end {
+            if responds {
+                node.accepts(2, 2);
+            }
+            out = write_without_target(&mut node);
+        }
+        assert!(out.refusals().concat().contains(reason), "{out:?}");
+    }
+}
+
+#[test]
+fn a_lagging_target_catches_up_while_writes_continue() {
+    let mut node = Node::leader(3, &[]);
+    write_without_target(&mut node);
+    transfer(&mut node, 2);
+    let end = node.now + node.config.election_timeout_min;
+    while node.now < end {
+        write_without_target(&mut node);
+    }
+    node.accepts(2, 3);
+    let goal = node.status().last.index;
+    // The first pass was slow, and the second is quick.
+    write_without_target(&mut node);
+    assert_eq!(orders(&node.accepts(2, goal)), []);
+    assert!(!accepts_write(&mut node));
+    assert_eq!(orders(&node.accepts(2, goal + 1)), [2]);
 }
 
 /// §3.10, 3: the target campaigns immediately, without a pre-vote, and sets the transfer flag.
@@ -66,6 +116,7 @@ fn an_order_of_another_term_stream_or_sender_is_ignored() {
 fn a_target_that_does_not_take_over_within_an_election_timeout_is_given_up() {
     let mut node = Node::leader(3, &[]);
     transfer(&mut node, 2);
+    node.accepts(2, 2);
     let end = node.now + node.config.election_timeout_max;
     let mut out = Out(Vec::new());
     while node.now < end {
@@ -86,6 +137,7 @@ fn a_target_that_does_not_take_over_within_an_election_timeout_is_given_up() {
 fn a_transfer_is_answered_when_another_one_leads() {
     let mut node = Node::leader(3, &[]);
     transfer(&mut node, 2);
+    node.accepts(2, 2);
     let out = node.append(2, 3, append(id(2, 2), &[], 0));
     assert_eq!((out.answers(), node.status().leader), (vec![&Answer::Transferred { id: 1 }], Some(2)));
 }
