@@ -65,7 +65,7 @@ const NAMES: &[(FailureKind, &str)] = &[
 /// Lower-case phrases from the messages of released versions. The first match wins.
 const PHRASES: [(&str, FailureKind); 13] = [
     ("differs from the majority", FailureKind::Diverged),
-    ("no space left", FailureKind::DiskFull),
+    (FailureKind::NO_SPACE_LEFT, FailureKind::DiskFull),
     ("quota exceeded", FailureKind::DiskFull),
     ("read-only file system", FailureKind::ReadOnly),
     ("damaged data", FailureKind::Damaged),
@@ -80,6 +80,10 @@ const PHRASES: [(&str, FailureKind); 13] = [
 ];
 
 impl FailureKind {
+    /// The words by which clients, the etcd port and the sender of a snapshot recognise a full disk in a message.
+    #[doc(hidden)]
+    pub const NO_SPACE_LEFT: &str = "no space left";
+
     /// Returns the name that identifies this kind on the wire.
     pub fn name(self) -> &'static str {
         NAMES.iter().find(|(kind, _)| *kind == self).map_or("other", |(_, name)| name)

@@ -3,7 +3,7 @@
 //! The leader rejects a write before it enters the log, so members of any version can follow.
 
 use bytes::Bytes;
-use d_engine_api::{ClientError, Result};
+use d_engine_api::{ClientError, FailureKind, Result};
 use d_engine_core::command::{KvDelete, KvOp};
 use d_engine_core::{KvCommand, KvRequest, StoreLimits};
 
@@ -77,9 +77,9 @@ impl NodeCore {
             return Ok(());
         };
         let nodes: Vec<_> = self.view.space.short_nodes(self.id()).iter().map(|node| format!("node {node}")).collect();
-        // Clients and the etcd port recognise a full disk by the words "no space left".
         Err(ClientError::unavailable(format!(
-            "the disk is full (no space left for more data on {}), so the write had no effect. {advice}",
+            "the disk is full ({} for more data on {}), so the write had no effect. {advice}",
+            FailureKind::NO_SPACE_LEFT,
             nodes.join(" and ")
         )))
     }
@@ -119,13 +119,14 @@ impl NodeCore {
         });
     }
 
-    /// The failure of a node that is short of space, but still votes and applies entries.
-    const NEARLY_FULL: &str =
-        "no space left for more data, because the disk is nearly full; free space, enlarge the volume or delete keys";
-
-    /// Describes this node's own shortage of space, if it has one.
+    /// Describes this node's own shortage of space, if it has one. The node still votes and applies entries.
     pub(crate) fn space_shortage(&self) -> Option<String> {
-        (self.view.space.room().level == Level::Short).then(|| Self::NEARLY_FULL.to_owned())
+        (self.view.space.room().level == Level::Short).then(|| {
+            format!(
+                "{} for more data, because the disk is nearly full; free space, enlarge the volume or delete keys",
+                FailureKind::NO_SPACE_LEFT
+            )
+        })
     }
 }
 
