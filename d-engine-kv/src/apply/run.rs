@@ -269,7 +269,8 @@ impl Run<'_, '_> {
 
     fn single(&mut self, operation: KvOp) -> Outcome<KvOutcome> {
         let result = self.operate(vec![operation])?.pop();
-        let result = result.ok_or_else(|| Error::backend("an operation returned no result"))?;
+        let result =
+            result.ok_or_else(|| Error::backend("applying a put or delete produced no result; this is a bug"))?;
         Ok(KvOutcome::Done { revision: self.revision(), result })
     }
 
