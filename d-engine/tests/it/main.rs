@@ -69,6 +69,7 @@ mod support;
 mod testing_cluster;
 mod three_nodes_grpc;
 mod three_nodes_in_process;
+mod transfers;
 mod typed_apps;
 mod unclean_stops;
 mod volumes;

@@ -107,7 +107,10 @@ impl NodeCore {
                 }
                 Change::SetAddress { node, address }
             }
-            Operation::Transfer { to } => return self.transfer(to, deadline).await,
+            Operation::Transfer { to } => {
+                self.check_target_responds(to, deadline).await?;
+                return self.transfer(to, deadline).await;
+            }
             Operation::Check => return self.request_check(),
             _ => {
                 let why = "this node does not support the requested operation".to_owned();
@@ -181,6 +184,26 @@ impl NodeCore {
         let status = self.view.status();
         let has_led = status.leader == Some(status.node) && status.term == term;
         Ok(if has_led { Attempt::Done(Operated::new(index)) } else { Attempt::NotLeader })
+    }
+
+    /// Refuses a transfer to a voter that stays silent. The core would too, but with long election timeouts the caller may have
+    /// given up by then, and would not learn the reason. A voter that has just started gets time to respond.
+    async fn check_target_responds(&self, to: NodeId, deadline: Instant) -> Result<()> {
+        let patience = Duration::from_millis(self.config.raft.election_timeout_min_ms);
+        let until = d_engine_api::half_way_to(deadline).min(Instant::now() + patience);
+        let is_silent = || {
+            let status = self.view.status();
+            let target = status.peers.iter().find(|peer| peer.node == to && status.membership.is_voter(to));
+            target.is_some_and(|peer| peer.silent_for.is_none_or(|time| time > self.silence_max()))
+        };
+        while is_silent() {
+            if Instant::now() >= until {
+                let why = "the target node does not respond; this node remains the leader".to_owned();
+                return Err(MembershipError::NotTransferred { node: to, why }.into());
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+        Ok(())
     }
 
     /// Hands leadership over to `to`, if this node leads.
