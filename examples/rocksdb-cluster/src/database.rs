@@ -111,7 +111,10 @@ fn options() -> Options {
     // Without a write-ahead log, only this keeps the column families at the same entry after a crash.
     options.set_atomic_flush(true);
     // A checkpoint pauses writes while it flushes this buffer.
-    options.set_write_buffer_size(16 << 20);
+    options.set_write_buffer_size(8 << 20);
+    // With the defaults, one compaction rewrites all of a database below 256 MiB, which doubles its size meanwhile.
+    options.set_max_bytes_for_level_base(32 << 20);
+    options.set_target_file_size_base(16 << 20);
     options.set_compression_type(DBCompressionType::Lz4);
     // Spreads the writeback of a table file, so that the log's fsyncs do not wait for all of it.
     options.set_bytes_per_sync(1 << 20);

@@ -28,7 +28,7 @@ pub(crate) async fn run() -> Result<()> {
 
     let reply = put("apple", r#"{"tags": ["fruit", "red"], "price": 3}"#).await?;
     let Replica { node, documents } = replicas.remove(2);
-    assert!(node.read(r#""count""#).await?.at.index >= reply.at.index);
+    node.wait_applied(reply.at).await?;
     assert_eq!(documents.view().find("red", "", 10)?, ["apple"]);
     println!("node 3 finds the new document in its own database, and is stopped");
     node.shutdown().await?;
@@ -47,7 +47,7 @@ pub(crate) async fn run() -> Result<()> {
     replicas.push(start(3).await?);
     for Replica { node, documents } in &replicas {
         node.wait_ready(PATIENCE).await?;
-        node.read(r#""count""#).await?;
+        node.read_barrier().await?;
         assert_eq!(documents.view().find("red", "", 10)?, ["cherry"]);
     }
     println!("node 3 has installed a checkpoint, and all three indexes agree");
