@@ -149,6 +149,7 @@ impl Run {
         let received = self.traffic(id)?;
         let read_by_leader = self.traffic(self.leader)?.read.saturating_sub(before.read);
         show_limited("    written ÷ the database", mib(received.written + received.written_by_rocksdb) / state, 1.2);
+        show("        without RocksDB's own flushes and compactions", mib(received.written) / state);
         show_limited(
             "    the leader's passes over the files: one to hash, one to send",
             mib(read_by_leader) / state,
