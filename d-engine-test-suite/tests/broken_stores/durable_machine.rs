@@ -111,12 +111,14 @@ impl SnapshotView for View {
     }
 
     fn write_cancellable(self: Box<Self>, dir: &Path, is_cancelled: &dyn Fn() -> bool) -> Result<SnapshotChecksum> {
+        if is_cancelled() && !is(Fault::CancellationIsIgnored) {
+            return Err(Error::backend("cancelled"));
+        }
         fs::create_dir(dir.join("db"))?;
         let checksum = self.inner.write(&dir.join("db"))?;
-        if !is_cancelled() {
+        // Without the fault, a snapshot that is cancelled this late is completed.
+        if !(is_cancelled() && is(Fault::CancelledSnapshotSucceeds)) {
             fs::write(dir.join(EXTRA), "")?;
-        } else if !is(Fault::CancelledSnapshotSucceeds) {
-            return Err(Error::backend("cancelled"));
         }
         Ok(checksum)
     }
@@ -180,5 +182,6 @@ crate::found_by_one_law! {
     a_checksum_that_omits_a_file: ChecksumOmitsAFile, machine_laws::a_damaged_snapshot_leaves_the_old_state;
     an_installation_that_moves_a_file: InstallMovesAFile, machine_laws::an_installation_leaves_the_snapshot_alone;
     an_installed_file_that_later_writes_change: InstalledFileIsWritten, machine_laws::an_installation_leaves_the_snapshot_alone;
-    a_cancelled_snapshot_that_succeeds: CancelledSnapshotSucceeds, machine_laws::a_cancelled_snapshot_changes_nothing;
+    a_cancellation_that_is_ignored: CancellationIsIgnored, machine_laws::a_cancelled_snapshot_changes_nothing;
+    a_partial_snapshot_that_succeeds: CancelledSnapshotSucceeds, machine_laws::a_cancelled_snapshot_changes_nothing;
 }

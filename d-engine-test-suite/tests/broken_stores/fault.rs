@@ -96,6 +96,7 @@ faults! {
     InstallEmptiesTheStateFirst
     InstallMovesAFile
     InstalledFileIsWritten
+    CancellationIsIgnored
     CancelledSnapshotSucceeds
 }
 

@@ -175,7 +175,8 @@ pub async fn a_view_holds_its_moment<B: StateMachineBuilder>(builder: &B) -> Law
     held()
 }
 
-/// Once `is_cancelled` has returned true, `write_cancellable` fails. The state and the next snapshot are unaffected.
+/// `write_cancellable` fails if it is cancelled from the start, and otherwise either fails or writes the whole snapshot.
+/// The state and the next snapshot are unaffected.
 pub async fn a_cancelled_snapshot_changes_nothing<B: StateMachineBuilder>(builder: &B) -> LawResult {
     let why = Why("a shutdown waits for a cancelled snapshot, and the node takes a successful one for complete");
     let machine = fresh(builder, why).await?;
@@ -188,12 +189,14 @@ pub async fn a_cancelled_snapshot_changes_nothing<B: StateMachineBuilder>(builde
         let dir = temporary(why)?;
         let calls = Cell::new(0);
         let written = view.write_cancellable(dir.path(), &|| calls.replace(calls.get() + 1) >= calls_allowed);
-        if calls.get() > calls_allowed {
+        // A later cancellation may arrive during the last step, such as the fsync.
+        if calls.get() > calls_allowed && (calls_allowed == 0 || written.is_err()) {
             was_cancelled = true;
             why.refused("write_cancellable(), once is_cancelled() is true,", written, "an error", |_| true)?;
         } else {
             let checksum = why.ok("write_cancellable() without a cancellation", written)?;
-            install(why, &*machine, &collect(why, dir, machine.last_applied(), checksum)?).await?;
+            let installed = install(why, &*machine, &collect(why, dir, machine.last_applied(), checksum)?).await;
+            installed.map_err(|violation| violation.with_note("after", "write_cancellable() has returned Ok"))?;
         }
         apply(builder, why, &*machine, next..=next).await?;
         expect_state(builder, why, &*machine, "after write_cancellable() and another entry", &up_to(next), next)?;
