@@ -313,7 +313,8 @@ pub trait Checkpoints {
     /// The copy consists of regular files, without subdirectories.
     ///
     /// # Errors
-    /// Return `Unsupported` if no cheap copy can be made in `dir`. The node then takes ordinary snapshots.
+    /// Return `Unsupported` if no cheap copy can be made in `dir`. The node then takes portable snapshots, unless the store
+    /// [is durable](KvStore::has_durable_state).
     fn save(&self, dir: &Path) -> Result<(), Error>;
 
     /// Runs `f` on the copy in `dir`, without changing its files. It may have been moved, and the store that saved it may be gone.

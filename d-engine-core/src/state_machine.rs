@@ -557,8 +557,8 @@ pub trait SnapshotView: Send {
     /// Writes the snapshot into `dir`, syncs it, and returns its checksum.
     fn write(self: Box<Self>, dir: &Path) -> Result<SnapshotChecksum, Error>;
 
-    /// Like [`write`](Self::write), which the default calls, but returns an error soon after `is_cancelled` returns true. The node
-    /// calls this method. Implement it if writing takes more than a few seconds, so that a shutdown need not wait.
+    /// Like [`write`](Self::write), which the default calls, but returns soon after `is_cancelled` returns true: with an error,
+    /// unless the snapshot is complete. Implement it if writing takes more than a few seconds, so that a shutdown need not wait.
     fn write_cancellable(
         self: Box<Self>,
         dir: &Path,
