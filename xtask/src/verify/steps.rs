@@ -605,7 +605,7 @@ pub(super) const STEPS: &[Step] = &[
         Timed,
         "rocksdb-timed",
         "tests that assert a speed on RocksDB",
-        Tests(concat!("--locked -p unify-features -p d-engine-rocksdb --tests", timed!())),
+        Tests(concat!("--locked -p unify-features -p d-engine-rocksdb -p rocksdb-cluster --tests", timed!())),
     ),
     // Last, because it replaces the build that links the prebuilt library.
     step(
