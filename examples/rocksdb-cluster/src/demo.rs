@@ -62,7 +62,7 @@ async fn propose(client: &Client, command: Bytes) -> Result<Reply> {
     let started = Instant::now();
     loop {
         match client.propose(command.clone()).await {
-            Err(ClientError::Unknown { .. } | ClientError::Unavailable { .. }) if started.elapsed() < PATIENCE => {
+            Err(ClientError::Unknown | ClientError::Unavailable { .. }) if started.elapsed() < PATIENCE => {
                 tokio::time::sleep(PAUSE).await;
             }
             result => return Ok(result?),
