@@ -267,7 +267,7 @@ sections! {
         /// Repair this replica automatically if its data is damaged, lost or different from the majority's.
         ///
         /// Damaged files are moved to the subdirectory `damaged`, and are never deleted. If this key is false, the node still repairs
-        /// what a scrub can fix while it runs, and rebuilds a corrupt key-value store from its own snapshot and log. With other damage,
+        /// what a scrub can fix while it runs, and rebuilds a corrupt key-value store if its snapshot holds a copy. With other damage,
         /// it stops or refuses to start.
         automatic: bool = false;
         /// Maximum number of automatic repairs of this replica in one hour; 0 means unlimited.
