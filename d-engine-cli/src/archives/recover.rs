@@ -83,11 +83,12 @@ fn warning(survivor: &Survivor) -> Vec<String> {
         () if others.is_empty() => "none".to_owned(),
         () => others.join(", "),
     };
+    let cluster =
+        survivor.cluster().map_or("its old one, whose ID is unknown".to_owned(), |id| format!("cluster {id:032x}"));
     let mut lines = vec![
         format!(
-            "WARNING: node {node} will become the only member of a NEW cluster that replaces cluster {:032x}. Other \
-             members: {others}",
-            membership.cluster
+            "WARNING: node {node} will become the only member of a NEW cluster that replaces {cluster}. Other \
+             members: {others}"
         ),
         format!(
             "  - LOST: all writes after entry {last} that the other members acknowledged. The number of lost writes \
@@ -101,7 +102,7 @@ fn warning(survivor: &Survivor) -> Vec<String> {
             applied + 1
         ));
     }
-    if !membership.is_voter(node) {
+    if membership.member(node).is_some() && !membership.is_voter(node) {
         lines.push(format!(
             "  - Node {node} is a learner and may be far behind the voters. If a voter's data directory is still \
              available, recover from that directory instead."

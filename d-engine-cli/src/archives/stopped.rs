@@ -174,7 +174,7 @@ fn report(dir: &Path, salvaged: &Salvaged) -> Vec<String> {
             lost.start()
         ),
         None if *is_log_lost => format!(
-            "  - LOST: all entries after {last}, because the log is unreadable. Another node's directory may have them."
+            "  - LOST: all entries after {last}, because the log is missing or unreadable. Another node's directory may have them."
         ),
         None => format!("  - No later entry was found. If the cluster had entries after {last}, they are lost."),
     });

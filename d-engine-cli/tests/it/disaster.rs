@@ -255,6 +255,22 @@ fn the_survivor_of_three_becomes_a_cluster_with_all_data_and_grows_back() {
     eventually("the new members go on", || four.run(&["put", "more", "1"]).code == 0);
 }
 
+#[cfg(feature = "redb")]
+#[test]
+fn a_sole_voter_without_its_log_is_not_called_a_learner_and_names_its_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("n1");
+    let server = Server::start(&data, 1, "127.0.0.1:0", &["--engine=redb"]);
+    server.run(&["put", "k", "v"]).ok();
+    let cluster = server.json(&["status"])["cluster"].take();
+    assert_eq!(server.terminate(), 0);
+    fs::remove_dir_all(data.join("log")).unwrap();
+    let ran = run(&["recover", "--force-new-cluster", text(&data), "--id=1", "--yes"]);
+    assert!(ran.err.contains(cluster.as_str().unwrap()) && !ran.err.contains("learner"), "{ran:?}");
+    ran.ok();
+    assert_eq!(Server::leading(&data, 1, "127.0.0.1:0").run(&["get", "k"]).ok(), "v");
+}
+
 #[test]
 fn what_cannot_be_recovered_is_refused_and_stays() {
     let dir = tempfile::tempdir().unwrap();

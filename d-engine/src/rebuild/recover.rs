@@ -226,6 +226,11 @@ impl Survivor {
         self.identity.node
     }
 
+    /// Returns the id of the old cluster, unless a salvage could not determine it.
+    pub fn cluster(&self) -> Option<u128> {
+        Some(self.membership.cluster).filter(|cluster| *cluster != salvage::UNKNOWN_CLUSTER)
+    }
+
     /// Returns the latest membership of the old cluster in this node's log.
     pub fn membership(&self) -> &Membership {
         &self.membership

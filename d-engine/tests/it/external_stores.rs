@@ -182,6 +182,21 @@ async fn a_salvage_reports_a_store_that_is_empty_or_outdated() {
     assert!(is_behind().await, "the node has a snapshot");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_salvage_does_not_blame_an_intact_store_for_lost_log_files() {
+    for is_store_lost in [false, true] {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("node");
+        let server = Server::with_stopped_node(IN_A_FILE, IN_A_FILE, &dir).await;
+        fs::remove_dir_all(dir.join("log")).unwrap();
+        server.schemas.lock().unwrap().retain(|_, _| !is_store_lost);
+        let survivor = Survivor::salvage(&dir, SalvageOptions::default(), server.open()).await.unwrap();
+        let salvaged = survivor.salvaged().unwrap();
+        assert!(salvaged.is_log_lost);
+        assert_eq!(salvaged.is_store_behind, is_store_lost);
+    }
+}
+
 /// Counts commands, and leaves `last_applied` to the node. The first attempt to persist it fails.
 #[derive(Default)]
 struct Tally {

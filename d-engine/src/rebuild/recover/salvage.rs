@@ -32,6 +32,9 @@ use crate::snapshots::store::{Configuration, Record};
 use crate::util::fs::{FileLock, io_error, lock, parent};
 use crate::{NodeConfig, NodeId};
 
+/// Stands in for a cluster ID of which no record is left. 0 would mean no cluster.
+pub(super) const UNKNOWN_CLUSTER: u128 = 1;
+
 /// Options for [`Survivor::salvage`].
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
@@ -63,7 +66,7 @@ pub struct Salvaged {
     /// The log could not be opened at all, so every entry after [`last`](Salvaged::last) is lost, and their number is unknown.
     pub is_log_lost: bool,
     /// The log's store is empty, or has less than the directory shows that it had. If it is on a server, `open` may have used the wrong
-    /// database or a lagging standby.
+    /// database or a lagging standby. This is not set if the stored state is intact, and only local log files are lost.
     pub is_store_behind: bool,
     /// The state differed from the majority's, and was salvaged only because of [`SalvageOptions::allow_diverged`].
     pub is_diverged: bool,
@@ -133,7 +136,8 @@ impl Salvage {
         let hard_state = log.hard_state();
         let identity = hard_state.and_then(|state| state.identity).filter(|identity| identity.formed);
         let cluster = identity.map_or(0, |identity| identity.cluster);
-        let (stores, dir) = self.state(identity).map_err(failed)?;
+        let mut fallback = unknown(identity);
+        let (stores, dir) = self.state(cluster, &mut fallback).map_err(failed)?;
         let names = machine_name::of(&dir, &*stores.machine)?;
         // A name that is not text is damaged, and proves nothing.
         if let Err(error @ crate::StartupError::OtherMachine { .. }) = machine_name::check(&self.dir, &names) {
@@ -177,21 +181,23 @@ impl Salvage {
         let is_membership_lost = memberships.is_empty();
         memberships.sort_by_key(|(index, _)| *index);
         let before = memberships.iter().rev().find(|(index, _)| *index <= applied.index);
-        let mut membership =
-            before.or(memberships.first()).map(|(_, it)| it.clone()).unwrap_or_else(|| unknown(identity));
+        let mut membership = before.or(memberships.first()).map(|(_, it)| it.clone()).unwrap_or(fallback);
         let only_member = (membership.members.len() == 1).then(|| membership.members[0].node);
         let node = identity.map(|identity| identity.node).or(self.options.node).or(only_member).unwrap_or(0);
         let configuration = Configuration { index: applied.index, membership: membership.clone() };
         // The newest membership has the address that the node had last.
         membership = memberships.pop().map_or(membership, |(_, newest)| newest);
         let (is_log_lost, is_diverged) = (log.last_index() == 0, check_not_diverged(&self.dir).is_err());
+        // A store that supplied the newest state is the right one, and is not to blame for the loss of local log files.
+        let is_log_local = dir.join(LOG).join("log_state").exists() || traces::has_no_files(&self.dir, LOG);
+        let is_store_intact = is_log_local && snapshot.is_none() && base.index > 0;
         let salvaged = Salvaged {
             snapshot,
             committed: base.index,
             last: last.index,
             lost,
             is_log_lost,
-            is_store_behind: log.is_store_behind(&self.dir, base).map_err(failed)?,
+            is_store_behind: !is_store_intact && log.is_store_behind(&self.dir, base).map_err(failed)?,
             is_diverged,
             is_unverified,
         };
@@ -234,8 +240,9 @@ impl Salvage {
         Ok(opened.map_or(Log::Unreadable, |(stores, _)| Log::Store(stores, self.runtime.clone())))
     }
 
-    /// Opens new stores, and loads the stored state into them if all of it is readable and belongs to the cluster of `identity`.
-    fn state(&self, identity: Option<Identity>) -> Result<(NodeStores, PathBuf), Error> {
+    /// Opens new stores, and loads the stored state into them if all of it is readable and belongs to `cluster`, unless that is 0.
+    /// Sets the cluster of `membership` if the state records one.
+    fn state(&self, cluster: u128, membership: &mut Membership) -> Result<(NodeStores, PathBuf), Error> {
         let is_state = |name: &str| {
             file_names::role_of(name).is_none_or(|role| role == file_names::Role::State)
                 && !name.starts_with('.')
@@ -247,10 +254,11 @@ impl Salvage {
             let read = || {
                 machine.start()?;
                 machine.scrub(&mut ())?;
-                claim_state(&self.dir, machine, identity.map_or(0, |identity| identity.cluster))?;
+                claim_state(&self.dir, machine, cluster)?;
+                membership.cluster = machine.recorded_cluster()?.unwrap_or(membership.cluster);
                 let at = machine.last_applied();
                 let exported =
-                    (at.index > 0).then(|| export(machine, at, &self.runtime, &unknown(identity), &to)).transpose()?;
+                    (at.index > 0).then(|| export(machine, at, &self.runtime, membership, &to)).transpose()?;
                 machine.stop().map(|()| exported)
             };
             exported = unless_damaged(&dir, read)?.flatten();
@@ -464,7 +472,11 @@ pub(super) fn unknown(identity: Option<Identity>) -> Membership {
     let (timeout_ms, drift_ppm) = (config.raft.election_timeout_min_ms, config.announced_clock_drift_ppm());
     let settings = d_engine_core::ClusterSettings::new(timeout_ms, drift_ppm, d_engine_raft::FEATURE_LEVEL);
     let member = |it: Identity| Member::new(it.node, it.incarnation, "", MemberKind::Voter);
-    Membership::new(identity.map_or(1, |it| it.cluster), identity.map(member).into_iter().collect(), settings)
+    Membership::new(
+        identity.map_or(UNKNOWN_CLUSTER, |it| it.cluster),
+        identity.map(member).into_iter().collect(),
+        settings,
+    )
 }
 
 /// Returns `None` if `read` meets damage. Any other error, such as a full disk, must not make the salvage settle for an older state.
