@@ -106,10 +106,13 @@ fn a_start_is_checked_without_starting_or_making_anything() {
 
     let server = Server::alone(&data);
     let ran = check(&data, &server.address, &["--tls-cert", "no.pem", "--tls-key", "no.key", "--tls-ca", "no-ca.pem"]);
-    let ran = ran.failed(1, "3 problems prevent node 1 from starting");
-    for part in ["in use by another process", "cannot listen on", "no.pem"] {
-        assert!(ran.err.contains(part), "missing: {part}\n{}", ran.err);
-    }
+    assert!(!ran.failed(1, "no.pem").err.contains("in use"));
+    let ran = check(&data, &server.address, &[]);
+    assert!(ran.err.contains("IDs were not checked") && ran.err.contains(&server.address), "{ran:?}");
+    assert!(ran.ok().contains("valid for a restart"));
+    let twice = format!("--set=http.listen={}", server.address.replace("127.0.0.1", "0.0.0.0"));
+    check(&data, &server.address, &[&twice]).failed(1, "2 problems prevent node 1 from starting");
+    check(&dir.path().join("other"), &server.address, &[]).failed(1, "cannot listen on");
     server.run(&["put", "k", "v"]).ok();
     assert_eq!(server.terminate(), 0);
 
