@@ -12,6 +12,7 @@ use super::revisions::{RevisionArguments, print_note, warn_of_users};
 use super::stopped::{Purpose, SalvageArguments, as_json, open_stopped};
 use crate::common::failure::Failure;
 use crate::common::output::{Format, print_error};
+use crate::common::owner::{self, Archive};
 
 /// Creates a new single-node cluster from a stopped node's data directory after a permanent loss of quorum
 ///
@@ -43,6 +44,7 @@ pub(crate) struct Recover {
 pub(crate) async fn recover(arguments: Recover) -> Result<(), Failure> {
     let Recover { force_new_cluster: dir, yes, access_off, revisions, id, salvage, output } = arguments;
     let asked = revisions.revisions()?;
+    owner::require(&dir, Archive::None)?;
     let survivor = open_stopped(&dir, salvage, Purpose::Recovery { node: id }).await?;
     let again = |id| format!("d-engine recover --force-new-cluster {} --id {id}", dir.display());
     if survivor.node() == 0 {

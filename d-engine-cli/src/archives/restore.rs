@@ -15,6 +15,7 @@ use crate::common::engine::{available, engine};
 use crate::common::failure::Failure;
 use crate::common::input::{member, quoted};
 use crate::common::output::{Format, print_error};
+use crate::common::owner::{self, Archive};
 use crate::common::settings::OptionArguments;
 use crate::program;
 
@@ -61,6 +62,7 @@ pub(super) async fn restore(arguments: Restore) -> Result<(), Failure> {
     let asked = revisions.revisions()?;
     available(engine)?;
     let open = program::stores(engine, options.load(engine)?);
+    owner::require(&dir, Archive::Input(&file))?;
     let Source { archive, is_etcd } = source::open(&file, &dir)?;
     let listen = members.iter().find(|(node, _)| *node == node_id).map(|(_, address)| address.clone());
     let request = d_engine::Restore::new(node_id, members).cluster_name(cluster_name).revisions(asked);

@@ -16,6 +16,7 @@ use crate::common::client::ClientArguments;
 use crate::common::failure::Failure;
 use crate::common::input::quoted;
 use crate::common::output::{Format, print_error, progress_bar};
+use crate::common::owner::{self, Archive};
 use crate::common::signals::interrupted;
 use crate::common::streams;
 use crate::common::text::thousands;
@@ -68,7 +69,10 @@ async fn save_all(arguments: Save) -> Result<(), Failure> {
         return Err(Failure::new(why).next(format!("d-engine snapshot save --force {name}")));
     }
     let (source, salvaged): (Box<dyn SnapshotSource>, _) = match dir {
-        Some(dir) => from_directory(&dir, salvage).await?,
+        Some(dir) => {
+            owner::require(&dir, Archive::Output(&file))?;
+            from_directory(&dir, salvage).await?
+        }
         None => (Box::new(download(&client.connect()?, local).await?), Value::Null),
     };
     let size = source.head().metadata.size;

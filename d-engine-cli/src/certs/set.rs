@@ -164,7 +164,11 @@ impl CertificateSet {
         for (path, text, is_secret) in
             [(self.path(name, "key"), key.serialize_pem(), true), (self.path(name, "pem"), certificate.pem(), false)]
         {
-            if is_there { replace(&path, &text, is_secret)? } else { write(&path, &text, is_secret)? }
+            if is_there {
+                replace(&path, &text, is_secret)?;
+            } else {
+                write(&path, &text, is_secret)?;
+            }
         }
         made.extend([format!("{name}.pem"), format!("{name}.key")]);
         Ok(())
@@ -198,26 +202,32 @@ fn file_name(host: &str) -> String {
     host.replace(':', "-")
 }
 
-/// Writes a file in the place of another one. Whoever reads it finds a whole one.
+/// Replaces a file atomically, and keeps its owner and mode, so that the node can still read it.
 fn replace(path: &Path, text: &str, is_secret: bool) -> Result<(), String> {
     let mut new = path.as_os_str().to_owned();
     new.push(".new");
     let new = PathBuf::from(new);
     // Left by a call that was interrupted, or not there at all.
     let _ = fs::remove_file(&new);
-    write(&new, text, is_secret)?;
+    let file = write(&new, text, is_secret)?;
+    if let Ok(old) = path.metadata() {
+        crate::common::owner::inherit(&file, &old);
+    }
+    drop(file);
     fs::rename(&new, path).map_err(|error| failed(path, error))
 }
 
 /// Writes a new file; a secret one can be read by its owner alone.
-fn write(path: &Path, text: &str, is_secret: bool) -> Result<(), String> {
-    let write = || -> io::Result<()> {
+fn write(path: &Path, text: &str, is_secret: bool) -> Result<File, String> {
+    let write = || -> io::Result<File> {
         let mut options: OpenOptions = File::options();
         options.write(true).create_new(true);
         #[cfg(unix)]
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, if is_secret { 0o600 } else { 0o644 });
         let _ = is_secret;
-        options.open(path)?.write_all(text.as_bytes())
+        let mut file = options.open(path)?;
+        file.write_all(text.as_bytes())?;
+        Ok(file)
     };
     write().map_err(|error| failed(path, error))
 }

@@ -12,6 +12,7 @@ pub(crate) mod input;
 mod job;
 pub(crate) mod names;
 pub(crate) mod output;
+pub(crate) mod owner;
 pub(crate) mod settings;
 pub(crate) mod signals;
 pub(crate) mod streams;

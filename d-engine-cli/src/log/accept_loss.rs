@@ -8,8 +8,10 @@ use d_engine::storage::{LogStore as _, StorageEngine as _};
 
 use crate::common::failure::{Failure, OrFail as _};
 use crate::common::output::print;
+use crate::common::owner::{self, Archive};
 
 pub(super) async fn accept_loss(dir: &Path) -> Result<(), Failure> {
+    owner::require(dir, Archive::None)?;
     let shown = dir.display();
     // Opening any other directory would create a log in it.
     if !dir.join("log_state").exists() {

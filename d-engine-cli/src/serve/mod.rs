@@ -32,6 +32,7 @@ use d_engine::{Error, NodeConfig, Origin, RepairNotice, StartError, StartupError
 
 use crate::common::engine::{available, engine, is_volatile};
 use crate::common::failure::{Failure, OrFail as _};
+use crate::common::owner::{Owner, other_owner};
 use crate::common::signals::{ignore_hangup, interrupted};
 use crate::program;
 use config::{environment, ineffective_variables, path, setting};
@@ -164,6 +165,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     if is_default && arguments.config.is_none() && !config.storage.engine.is_some_and(is_volatile) {
         warn(format_args!("note: --data is not set; storing data in ./{}", config.node.data_dir.display()));
     }
+    warn_of_other_owner(&config, arguments.check);
     exposure::warn_if_unencrypted(&config);
     Warnings::new(&config, is_id_given).before_start().iter().for_each(warn);
     let backup = crate::backup::Uploader::new(&config)?;
@@ -298,6 +300,22 @@ impl Serve {
         let unset = config.node.listen.is_none();
         Ok((if unset { config.listen(DEFAULT_LISTEN) } else { config }, is_id_given))
     }
+}
+
+/// Only warns, because the operator may have changed the node's user on purpose.
+fn warn_of_other_owner(config: &NodeConfig, is_check: bool) {
+    if config.storage.engine.is_some_and(is_volatile) {
+        return;
+    }
+    let Some(Owner { user, path, run_as }) = other_owner(&config.node.data_dir) else { return };
+    let consequence = match is_check {
+        true => "whose permissions are not checked",
+        false => "who cannot open the files that this process writes until you change their owner",
+    };
+    warn(format_args!(
+        "WARNING: {} belongs to user {user}, {consequence}. If that is the node's user, put `{run_as}` before this command",
+        path.display()
+    ));
 }
 
 /// Names a node that has not started, and may not know its ID yet.

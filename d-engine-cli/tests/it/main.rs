@@ -27,6 +27,7 @@ mod metrics;
 mod mistakes;
 mod no_backup;
 mod otel;
+mod owner;
 mod proxies;
 mod reopening;
 mod retries;

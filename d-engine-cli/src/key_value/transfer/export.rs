@@ -123,16 +123,11 @@ fn replacement_for(path: &Path) -> io::Result<NamedTempFile> {
     builder.prefix(".d-engine-export-");
     #[cfg(unix)]
     {
-        use std::os::unix::fs::{MetadataExt as _, PermissionsExt, fchown};
+        use std::os::unix::fs::PermissionsExt;
         match path.metadata() {
             Ok(old) => {
                 let file = builder.tempfile_in(directory)?;
-                // Only root can keep another owner. The permissions of one group must not pass to another.
-                let owned = fchown(&file, Some(old.uid()), Some(old.gid()));
-                let has_group = owned.or_else(|_| fchown(&file, None, Some(old.gid()))).is_ok();
-                let mode = old.mode() & if has_group { 0o777 } else { 0o707 };
-                // Some file systems have no modes. After any other failure, the file stays private.
-                let _ = file.as_file().set_permissions(PermissionsExt::from_mode(mode));
+                crate::common::owner::inherit(file.as_file(), &old);
                 return Ok(file);
             }
             // As for any new file, the umask applies.
