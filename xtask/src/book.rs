@@ -6,8 +6,8 @@
 mod commands;
 mod generated;
 mod links;
-mod session;
-mod transcripts;
+pub(crate) mod session;
+pub(crate) mod transcripts;
 
 use std::fs;
 use std::path::Path;

@@ -28,7 +28,7 @@ pub(crate) struct Arguments {
     /// For another system, such as x86_64-unknown-linux-musl, where rustup has installed it
     #[arg(long, value_name = "TRIPLE")]
     target: Option<String>,
-    /// Then runs three nodes of the packages and of each file in deploy/, in network namespaces; takes root
+    /// Then runs three nodes of the packages and of each file in deploy/ through the runbooks, in namespaces; requires root
     #[arg(long)]
     check: bool,
     /// The same with the packages that are there, inside of the namespaces
@@ -56,10 +56,11 @@ pub(crate) fn dist(arguments: &Arguments) -> Result<(), Failed> {
     tree::stage(&binary, &installed, arguments)?;
     let archive = format!("{name}.tar.gz");
     let mut tar = Command::new("tar");
-    tar.args(["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--use-compress-program=gzip -9n"]);
+    tar.args(["--sort=name", "--owner=0", "--group=0", "--numeric-owner"]);
+    tar.arg("--use-compress-program").arg(if arguments.debug { "gzip -1n" } else { "gzip -9n" });
     tar.arg(format!("--mtime=@{time}")).arg("-cf").arg(&archive).arg(&name);
     run("tar", tar.current_dir(&place))?;
-    let package = debian::package(&installed, &place, arguments.processor(), time)?;
+    let package = debian::package(&installed, &place, arguments, time)?;
     let sums = Command::new("sha256sum").args([&archive, &package]).current_dir(&place).output();
     let sums = sums.map_err(|error| format!("could not start sha256sum: {error}"))?.stdout;
     crate::package::write(&place.join("SHA256SUMS"), &String::from_utf8_lossy(&sums))?;

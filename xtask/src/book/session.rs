@@ -1,5 +1,4 @@
-//! A shell for transcripts, with `d-engine` on its path, an empty directory, and private ports that the pages show as
-//! 9081 to 9089.
+//! A shell for the commands of the manual.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -18,7 +17,7 @@ const SHOWN_DIRECTORY: &str = "~";
 /// After each command; with the line break before it, for output that does not end in one.
 const END: &str = "\n-- end of the command --\n";
 /// How long a command may take.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 /// After this time without output, a command in the background has said what it had to say.
 const QUIET: Duration = Duration::from_secs(3);
 /// After this time without any output, it has nothing to say.
@@ -39,16 +38,18 @@ const STABLE_LEADER: &str = "case \"$1\" in up | serve) \
 const PREPARE: &str = "background=; trap 'kill $background 2>/dev/null; wait' EXIT\n";
 
 /// One shell, in which the commands of a page run.
-pub(super) struct Session {
+pub(crate) struct Session {
     shell: Child,
     input: Option<ChildStdin>,
     output: Receiver<Vec<u8>>,
-    directory: PathBuf,
+    /// The directory that the session has created, and removes.
+    directory: Option<PathBuf>,
     /// How the session's ports begin, in place of [`SHOWN_PORTS`].
     ports: String,
 }
 
 impl Session {
+    /// Starts a shell with `d-engine` on its path, an empty directory, and private ports that the pages show as 9081 to 9089.
     pub(super) fn begin(binary: &Path) -> Result<Self, String> {
         // Sessions of one process may run at the same time, and ports look free until their nodes have started.
         static BEGUN: AtomicU32 = AtomicU32::new(0);
@@ -65,7 +66,6 @@ impl Session {
         let script = format!("#!/bin/sh\n{up}\n{STABLE_LEADER}\nexec '{}' \"$@\"\n", binary.display());
         write_program(&programs.join("d-engine"), &script).map_err(because)?;
         let path = std::env::var("PATH").unwrap_or_default();
-        let (mut reader, writer) = std::io::pipe().map_err(because)?;
         let mut command = Command::new("sh");
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("D_ENGINE") || name == "RUST_LOG" {
@@ -76,10 +76,19 @@ impl Session {
             .current_dir(&directory)
             .env("PATH", format!("{}:{path}", programs.display()))
             // The default, with the session's port.
-            .env("D_ENGINE_ENDPOINTS", format!("127.0.0.1{ports}1"))
-            .stdin(Stdio::piped())
-            .stderr(writer.try_clone().map_err(because)?)
-            .stdout(writer);
+            .env("D_ENGINE_ENDPOINTS", format!("127.0.0.1{ports}1"));
+        Self::start(command, Some(directory), ports)
+    }
+
+    /// Runs commands unchanged in `shell`, which must have its own files and network.
+    pub(crate) fn isolated(shell: Command) -> Result<Self, String> {
+        Self::start(shell, None, SHOWN_PORTS.to_owned())
+    }
+
+    fn start(mut command: Command, directory: Option<PathBuf>, ports: String) -> Result<Self, String> {
+        let because = |error| format!("could not start a shell: {error}");
+        let (mut reader, writer) = std::io::pipe().map_err(because)?;
+        command.stdin(Stdio::piped()).stderr(writer.try_clone().map_err(because)?).stdout(writer);
         let mut shell = command.spawn().map_err(because)?;
         // The command keeps its ends of the pipe; without this the reader would never see the end.
         drop(command);
@@ -97,6 +106,12 @@ impl Session {
         let mut session = Self { shell, input, output, directory, ports };
         session.write(PREPARE)?;
         Ok(session)
+    }
+
+    /// Runs a script, and returns what it prints. The first command that fails ends the session.
+    pub(crate) fn paste(&mut self, script: &str) -> Result<Vec<String>, String> {
+        // `set -e` ignores the failure of a final `a && b`.
+        self.run(&format!("set -e\n{script}\n[ $? = 0 ]; set +e"), None::<fn(&[String]) -> bool>)
     }
 
     /// Runs a command and returns the lines that it prints. One in the background (`&`) runs on: it is waited for until it has
@@ -133,7 +148,8 @@ impl Session {
                     heard = Instant::now();
                 }
                 Err(RecvTimeoutError::Timeout) if has_returned || started.elapsed() < COMMAND_TIMEOUT => {}
-                Err(_) => return Err(format!("`{command}` did not end, but printed: {text}")),
+                Err(RecvTimeoutError::Timeout) => return Err(format!("`{command}` did not end, but printed: {text}")),
+                Err(RecvTimeoutError::Disconnected) => return Err(format!("`{command}` failed, and printed: {text}")),
             }
         }
     }
@@ -146,7 +162,10 @@ impl Session {
 
     /// What the page shows of an output.
     fn lines(&self, text: &str) -> Vec<String> {
-        let text = text.replace(&self.ports, SHOWN_PORTS).replace(&*self.directory.to_string_lossy(), SHOWN_DIRECTORY);
+        let mut text = text.replace(&self.ports, SHOWN_PORTS);
+        if let Some(directory) = &self.directory {
+            text = text.replace(&*directory.to_string_lossy(), SHOWN_DIRECTORY);
+        }
         let mut lines: Vec<String> = text.lines().map(|line| line.trim_end().to_owned()).collect();
         while lines.last().is_some_and(String::is_empty) {
             lines.pop();
@@ -171,8 +190,10 @@ impl Drop for Session {
         // Nothing is left to do if it has ended, or if there is nothing to remove.
         let _ = self.shell.kill();
         let _ = self.shell.wait();
-        let _ = fs::remove_dir_all(programs(&self.directory));
-        let _ = fs::remove_dir_all(&self.directory);
+        if let Some(directory) = &self.directory {
+            let _ = fs::remove_dir_all(programs(directory));
+            let _ = fs::remove_dir_all(directory);
+        }
     }
 }
 
@@ -200,4 +221,19 @@ fn free_ports(first: u32) -> Result<String, String> {
     let mut tens = TENS.map(|ten| TENS.start + (ten + first) % (TENS.end - TENS.start));
     let ten = tens.find(is_free).ok_or("no ten free ports in a row on 127.0.0.1 between 2000 and 9000")?;
     Ok(format!(":{ten}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pasted_script_keeps_its_variables_and_fails_with_any_command() {
+        for failing in ["false\ntrue", "false && true", "name=$(false)\ntrue"] {
+            let mut session = Session::isolated(Command::new("sh")).unwrap();
+            session.paste("port=:9081 # a comment").unwrap();
+            assert_eq!(session.paste("echo $port").unwrap(), [":9081"]);
+            assert!(session.paste(failing).unwrap_err().contains("failed"), "{failing}");
+        }
+    }
 }

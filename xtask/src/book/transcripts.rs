@@ -26,7 +26,17 @@ pub(super) fn has_any(page: &str) -> bool {
 
 /// The page with what its commands print now. With `update` the output on the page is not waited for.
 pub(super) fn rerun(page: &str, binary: &Path, update: bool) -> Result<String, String> {
-    let mut session = Session::begin(binary)?;
+    rerun_in(&mut Session::begin(binary)?, page, update)
+}
+
+/// Checks that the commands in the body of a `console` block print what it shows.
+pub(crate) fn check(session: &mut Session, body: &str) -> Result<(), String> {
+    let shown = format!("{CONSOLE}\n{body}{FENCE}\n");
+    let now = rerun_in(session, &shown, false)?;
+    if now == shown { Ok(()) } else { Err(format!("shown (-) and printed (+):\n{}", differences(&shown, &now))) }
+}
+
+fn rerun_in(session: &mut Session, page: &str, update: bool) -> Result<String, String> {
     let mut written = String::new();
     let mut lines = page.lines().peekable();
     let mut in_console = false;

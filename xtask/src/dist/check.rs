@@ -1,6 +1,6 @@
 //! Runs three nodes on three separate hosts from each file in `deploy/`: from the Debian package with the commands of
 //! its unit file, and from the container's root with the command lines of the compose file and the Kubernetes
-//! manifests.
+//! manifests. The nodes go through the runbooks of the manual.
 //!
 //! Everything runs in namespaces that disappear with this process, so nothing on the machine changes.
 
@@ -15,6 +15,7 @@ use crate::{Failed, run};
 mod cluster;
 mod containers;
 mod kubernetes;
+mod machine;
 mod manifests;
 mod migration;
 mod names;
@@ -32,7 +33,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Whether this user may make namespaces, with all the tools that are needed then.
 pub(crate) fn can_run() -> bool {
-    let inside = "mount -t tmpfs tmpfs /run && ip netns add one && chroot / dpkg-deb --version && setpriv --version && curl --version";
+    let inside = "mount -t tmpfs tmpfs /run && ip netns add one && chroot / dpkg-deb --version && setpriv --version && curl --version \
+        && apt --version && openssl version";
     succeeds(Command::new("unshare").args(["--net", "--mount", "--pid", "--fork", "sh", "-euc", inside]))
         && manifests::kustomize().is_some()
         && succeeds(migration::program("etcd").arg("--version"))
@@ -66,7 +68,7 @@ pub(super) fn check(packages: &Path) -> Result<(), String> {
     let network = network::Network::new()?;
     let binary = find(packages, |path| path.join("bin/d-engine").is_file())?.join("bin/d-engine");
     let package = find(packages, |path| path.extension().is_some_and(|extension| extension == "deb"))?;
-    package::check(&package, &network)?;
+    package::check(&package, &binary, &network)?;
     let names = names::Names::serve()?;
     containers::check(&binary, &network, &names)?;
     kubernetes::check(&binary, &network, &names)

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use super::Arguments;
 use crate::package::{copy, empty, write};
 use crate::{Failed, root, run};
 
@@ -21,14 +22,14 @@ const FILES: [(&str, &str); 8] = [
 const MAINTAINER: &str = "The d-engine authors <d-engine@localhost>";
 
 /// Packages `installed` for `/usr`, and returns the name of the file in `place`.
-pub(super) fn package(installed: &Path, place: &Path, processor: &str, time: u64) -> Result<String, Failed> {
+pub(super) fn package(installed: &Path, place: &Path, arguments: &Arguments, time: u64) -> Result<String, Failed> {
     let tree = place.join("debian");
     empty(&tree)?;
     run("cp", Command::new("cp").args(["-R", "--preserve=mode"]).arg(installed).arg(tree.join("usr")))?;
     for (from, to) in FILES {
         copy(&root().join("deploy").join(from), &tree.join(to))?;
     }
-    let (version, architecture) = (env!("CARGO_PKG_VERSION"), architecture(processor));
+    let (version, architecture) = (env!("CARGO_PKG_VERSION"), architecture(arguments.processor()));
     let documents = tree.join("usr/share/doc/d-engine");
     // The file `copyright` stands for both.
     run("rm", Command::new("rm").args(["LICENSE-APACHE", "LICENSE-MIT"]).current_dir(&documents))?;
@@ -55,7 +56,10 @@ pub(super) fn package(installed: &Path, place: &Path, processor: &str, time: u64
     write(&tree.join("DEBIAN/control"), &control(version, architecture, size))?;
     let file = format!("d-engine_{version}_{architecture}.deb");
     let mut build = Command::new("dpkg-deb");
-    build.args(["--root-owner-group", "-Zxz", "--build"]).arg(&tree).arg(&file);
+    build
+        .args(["--root-owner-group", if arguments.debug { "-Znone" } else { "-Zxz" }, "--build"])
+        .arg(&tree)
+        .arg(&file);
     run("dpkg-deb", build.env("SOURCE_DATE_EPOCH", time.to_string()).current_dir(place))?;
     Ok(file)
 }

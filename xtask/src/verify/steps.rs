@@ -317,7 +317,7 @@ pub(super) const STEPS: &[Step] = &[
         ..step(
             Packages,
             "machines",
-            "three nodes each from the Debian package, the compose file and the Kubernetes manifests",
+            "the runbooks, on nodes from the Debian package, the compose file and the Kubernetes manifests",
             Xtask("dist --debug --check"),
         )
     }
@@ -640,8 +640,10 @@ const BALANCERS: Tool = Tool { name: "HAProxy and nginx", is_present: || has_ser
 const SEAWEEDFS: Tool = Tool { name: "SeaweedFS", is_present: has_seaweedfs };
 const CARGO_DENY: Tool = Tool { name: "cargo-deny", is_present: || installed("cargo-deny").is_some() };
 const MDBOOK: Tool = Tool { name: "mdBook", is_present: || installed("mdbook").is_some() };
-const NAMESPACES: Tool =
-    Tool { name: "root, iproute2, util-linux, curl, dpkg, kustomize and etcd", is_present: dist::check::can_run };
+const NAMESPACES: Tool = Tool {
+    name: "root, iproute2, util-linux, curl, apt, openssl, kustomize and etcd",
+    is_present: dist::check::can_run,
+};
 const HISTORY: Tool = Tool { name: "the full git history", is_present: upgrade::is_in_history };
 const SEMVER: Tool = Tool {
     name: "cargo-semver-checks and the full git history",

@@ -11,9 +11,9 @@ use super::network::{HOSTS_MAX, Network, hosts};
 use super::stateful_set::StatefulSet;
 use super::{PLACE, eventually, migration, output, passed, read, runbook, shell};
 
-/// Replaces `kubectl` in the manual's commands: stores each secret as a directory in `secrets`, and applies nothing.
+/// Replaces `kubectl` in the manual's commands: stores each secret as a directory in `secrets`.
 const KUBECTL: &str = r#"kubectl() {
-    [ "$1 $2 $3" = "create secret generic" ] || return 0
+    [ "$1 $2 $3" = "create secret generic" ] || return 1
     secret=secrets/$4; shift 4; mkdir -p $secret
     for flag; do path=${flag#--from-file=}; if [ -d $path ]; then cp $path/* $secret; else cp $path $secret; fi; done
 }"#;
@@ -22,22 +22,27 @@ pub(super) fn check(binary: &Path, network: &Network, names: &Names) -> Result<(
     let overlay = |name| StatefulSet::new(name, binary, network, names);
 
     let base = overlay("base")?;
-    let mut cluster = bootstrap(&base)?;
+    let mut cluster = bootstrap(&base, &runbook::commands("deploy.md", "Kubernetes")?.concat())?;
+    base.turn_access_on(&cluster)?;
     for procedure in ["Restore on Kubernetes", "Recover on Kubernetes"] {
         let before = runbook::put(&cluster, "before")?;
-        base.follow(&mut cluster, &runbook::blocks("disaster.md", procedure)?.concat())?;
+        base.follow(&mut cluster, &runbook::commands("disaster.md", procedure)?.concat())?;
         runbook::check_rebuilt(&cluster, before)?;
     }
-    passed("the pods of kubernetes/base form a cluster, and are restored and recovered");
+    back_up(&base, &mut cluster)?;
+    passed("the pods of kubernetes/base form a cluster, and are restored, recovered and backed up");
     change_members(&base, cluster)?;
     passed("with the same arguments, they replace lost volumes, and scale from 3 to 5, 3, 1 and 5");
     migration::check(&overlay("etcd")?)?;
     passed("those of kubernetes/etcd take over etcd's keys, revisions and leases as docs/etcd-import.md says");
 
-    create_secrets(binary)?;
+    let lines = runbook::commands("deploy.md", "TLS")?.concat();
+    let (secrets, deployment) =
+        lines.split_at(lines.iter().take_while(|line| !line.starts_with("kubectl apply")).count());
+    create_secrets(binary, &secrets.join("\n"))?;
     network.switch_to_ipv6()?;
     let tls = overlay("tls")?;
-    let cluster = bootstrap(&tls)?;
+    let cluster = bootstrap(&tls, deployment)?;
     for host in hosts() {
         let keys = shell(&format!("grep -rl 'PRIVATE KEY' {}/tls", tls.root(host).display()))?;
         if keys.lines().count() != 1 {
@@ -45,6 +50,7 @@ pub(super) fn check(binary: &Path, network: &Network, names: &Names) -> Result<(
         }
         scrape(network, host)?;
     }
+    tls.turn_access_on(&cluster)?;
     change_members(&tls, cluster)?;
     passed(
         "those of kubernetes/tls change their members too, on IPv6 only; each has one key, and prometheus/kubernetes-tls.yml can scrape it",
@@ -55,15 +61,26 @@ pub(super) fn check(binary: &Path, network: &Network, names: &Names) -> Result<(
 }
 
 /// Starts three pods with empty volumes.
-fn bootstrap<'a>(set: &'a StatefulSet<'_>) -> Result<Cluster<'a>, String> {
+fn bootstrap<'a>(set: &'a StatefulSet<'_>, lines: &[String]) -> Result<Cluster<'a>, String> {
     let mut cluster = set.cluster();
-    hosts().try_for_each(|host| cluster.start(host))?;
+    set.follow(&mut cluster, lines)?;
     cluster.prove()?;
     for host in hosts() {
         set.wait_until_ready(&cluster, host)?;
         eventually(|| output(set.application().args(["get", "meanwhile"])))?;
     }
     Ok(cluster)
+}
+
+/// Follows "Backup" in `docs/deploy.md`, with a shared directory in place of the bucket.
+fn back_up(set: &StatefulSet<'_>, cluster: &mut Cluster<'_>) -> Result<(), String> {
+    for host in 1..=HOSTS_MAX {
+        let inside = set.root(host).join("tmp/bucket");
+        shell(&format!("install -d -o 65532 {PLACE}/bucket {0} && mount --bind {PLACE}/bucket {0}", inside.display()))?;
+    }
+    let lines = runbook::commands("deploy.md", "Backup")?.concat();
+    set.follow(cluster, &lines.iter().map(|line| line.replace("s3://", "file:///tmp/")).collect::<Vec<_>>())?;
+    cluster.ask(1, &["status"], "is up to date").map(drop)
 }
 
 /// Follows "Changing the members" in `docs/deploy.md`, and then stops the pods.
@@ -131,11 +148,7 @@ fn wait_for_voters(set: &StatefulSet<'_>, cluster: &Cluster<'_>, replicas: usize
 }
 
 /// Runs the manual's commands for TLS.
-fn create_secrets(binary: &Path) -> Result<(), String> {
-    let manual = read("../docs/deploy.md")?;
-    let commands =
-        manual.split("```").find_map(|block| block.strip_prefix("sh\n").filter(|sh| sh.contains("certs dev")));
-    let commands = commands.ok_or("docs/deploy.md does not show how to create the certificates")?;
+fn create_secrets(binary: &Path, commands: &str) -> Result<(), String> {
     let script = format!("cd {PLACE}\nPATH={}:$PATH\n{KUBECTL}\n{commands}", binary.with_file_name("").display());
     output(Command::new("bash").args(["-euc", &script])).map(drop)
 }

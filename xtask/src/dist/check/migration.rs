@@ -29,7 +29,7 @@ pub(super) fn check(set: &StatefulSet<'_>) -> Result<(), String> {
     etcd.ask(1, &["put", "/colour", "green"], "OK")?;
     let expected = records(&etcd.ask(1, &GET_ALL, "kvs")?)?;
 
-    let mut lines = runbook::blocks("etcd-import.md", "Move on Kubernetes")?.concat();
+    let mut lines = runbook::commands("etcd-import.md", "Move on Kubernetes")?.concat();
     for line in &mut lines {
         *line = line.replace("kubernetes/etcd", &format!("kubernetes/{}", set.overlay));
     }

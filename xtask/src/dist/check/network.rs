@@ -54,7 +54,7 @@ ip -n host{host} link set lo up",
     pub(super) fn address(&self, host: usize) -> IpAddr {
         match self.is_ipv6.get() {
             true => Ipv6Addr::new(0xfd81, 0, 0, 0, 0, 0, 0, host as u16).into(),
-            false => Ipv4Addr::new(10, 81, 0, host as u8).into(),
+            false => Ipv4Addr::new(10, 0, 0, host as u8).into(),
         }
     }
 
@@ -72,6 +72,7 @@ pub(super) fn hosts() -> std::ops::RangeInclusive<usize> {
     1..=3
 }
 
-pub(super) fn address(host: usize) -> String {
-    format!("10.81.0.{host}")
+/// The address that the manual uses for a host.
+fn address(host: usize) -> String {
+    format!("10.0.0.{host}")
 }

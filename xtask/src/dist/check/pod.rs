@@ -21,6 +21,8 @@ pub(super) struct Pod {
 struct Container {
     args: Vec<String>,
     env: Vec<Variable>,
+    #[serde(default)]
+    env_from: Value,
     ports: Vec<Port>,
     volume_mounts: Vec<Mount>,
     startup_probe: Option<Probe>,
@@ -97,6 +99,10 @@ impl Pod {
     pub(super) fn port(&self, name: &str) -> Result<u16, String> {
         let port = self.containers.0.ports.iter().find(|port| port.name == name);
         port.map(|port| port.container_port).ok_or_else(|| format!("no port is called {name}"))
+    }
+
+    pub(super) fn takes_variables_from(&self, secret: &str) -> bool {
+        self.containers.0.env_from[0]["secretRef"]["name"] == secret
     }
 
     pub(super) fn arguments(&self, host: usize) -> Result<Vec<String>, String> {

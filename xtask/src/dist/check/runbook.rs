@@ -1,33 +1,43 @@
 //! Reads the manual's procedures, and checks the cluster that a restore or recovery leaves.
 
-use std::process::Command;
-
 use super::cluster::Cluster;
 use super::network::hosts;
-use super::{eventually, output, read};
+use super::read;
 
-/// The shell blocks under a heading, each as its lines. Continued lines are joined.
-pub(super) fn blocks(file: &str, heading: &str) -> Result<Vec<Vec<String>>, String> {
-    let page = read(&format!("../docs/{file}"))?.replace("\\\n", "");
-    let section = page.split("\n## ").find(|section| section.lines().next() == Some(heading));
-    let section = section.ok_or_else(|| format!("docs/{file} has no section {heading:?}"))?;
-    let blocks = section.split("```").filter_map(|block| block.strip_prefix("sh\n"));
-    Ok(blocks.map(|block| block.lines().map(str::to_owned).collect()).collect())
+/// A block of commands in the manual.
+#[derive(Debug, PartialEq)]
+pub(super) struct Block {
+    pub(super) heading: String,
+    /// It has prompts and output.
+    pub(super) is_transcript: bool,
+    pub(super) text: String,
 }
 
-/// Runs a line in the shell that `shell` creates for a script. `variables` carries assignments from one line to the next.
-pub(super) fn run(line: &str, variables: &mut String, shell: impl Fn(&str) -> Command) -> Result<(), String> {
-    let script = format!("{variables}{line}");
-    match line.split_once('=').filter(|(name, _)| name.bytes().all(|byte| byte.is_ascii_alphabetic())) {
-        Some((name, _)) => {
-            let said = output(&mut shell(&format!("{script}\necho \"${{{name}:?}}\"")))?;
-            *variables += &format!("{name}='{}'\n", said.lines().next().unwrap_or_default());
-            Ok(())
+/// Returns the `sh` and `console` blocks of a page.
+pub(super) fn blocks(file: &str) -> Result<Vec<Block>, String> {
+    let page = read(&format!("../docs/{file}"))?;
+    let mut lines = page.lines();
+    let mut heading = "";
+    let mut blocks = Vec::new();
+    while let Some(line) = lines.next() {
+        if line.starts_with('#') {
+            heading = line.trim_start_matches(['#', ' ']);
+        } else if let Some(language) = line.trim_start().strip_prefix("```") {
+            let text = lines.by_ref().take_while(|line| line.trim() != "```").flat_map(|line| [line, "\n"]).collect();
+            if ["sh", "bash", "console"].contains(&language) {
+                blocks.push(Block { heading: heading.to_owned(), is_transcript: language == "console", text });
+            }
         }
-        // The nodes may still be starting.
-        None if line.contains("d-engine status") => eventually(|| output(&mut shell(&script))).map(drop),
-        None => output(&mut shell(&script)).map(drop),
     }
+    Ok(blocks)
+}
+
+/// Returns the commands of each block under a heading. Continued lines are joined.
+pub(super) fn commands(file: &str, heading: &str) -> Result<Vec<Vec<String>>, String> {
+    let found = blocks(file)?.into_iter().filter(|block| block.heading == heading);
+    let found: Vec<_> =
+        found.map(|block| block.text.replace("\\\n", "").lines().map(str::to_owned).collect()).collect();
+    if found.is_empty() { Err(format!("docs/{file} has no commands under {heading:?}")) } else { Ok(found) }
 }
 
 /// Writes a key, and returns the revision.

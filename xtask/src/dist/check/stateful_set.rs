@@ -1,6 +1,6 @@
 //! Emulates Kubernetes for the StatefulSet of one overlay: its pods, volumes and DNS names, and the manual's `kubectl` commands.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -10,7 +10,8 @@ use super::manifests::{CLIENT_SERVICE, render};
 use super::names::Names;
 use super::network::{HOSTS_MAX, Network, hosts};
 use super::pod::Pod;
-use super::{PLACE, eventually, output, runbook, shell};
+use super::{PLACE, eventually, output, shell};
+use crate::book::session::Session;
 
 /// The resolver options of a pod in the namespace `default`.
 const RESOLVER: &str = "search default.svc.cluster.local svc.cluster.local cluster.local\\noptions ndots:5";
@@ -22,6 +23,9 @@ const KUBECTL_EXEC: &str = r#"kubectl() {
     if [ "$1" = -i ]; then shift; "$1" "${@:4}"; else "$1" "${@:4}" </dev/null; fi
 }"#;
 
+/// Runs `d-engine` on the workstation, which shares a pod's network while a port is forwarded.
+const WORKSTATION: &str = r#"forward=; d-engine() { $forward chroot . /usr/bin/d-engine "$@"; }"#;
+
 pub(super) struct StatefulSet<'a> {
     pub(super) overlay: &'a str,
     pub(super) network: &'a Network,
@@ -31,6 +35,10 @@ pub(super) struct StatefulSet<'a> {
     entry: Vec<String>,
     /// Each pod's arguments in the overlay that was applied last.
     arguments: RefCell<Vec<Vec<String>>>,
+    /// The variables that the pods take from a secret.
+    variables: RefCell<Vec<(String, String)>>,
+    /// The admin token, which only the clients have.
+    token: OnceCell<String>,
     /// The root of a client in another pod.
     application: PathBuf,
     /// The root of a user of `kubectl port-forward`, who reaches one pod on loopback and cannot resolve the others' names.
@@ -40,10 +48,22 @@ pub(super) struct StatefulSet<'a> {
 impl<'a> StatefulSet<'a> {
     pub(super) fn new(overlay: &'a str, binary: &Path, network: &'a Network, names: &'a Names) -> Result<Self, String> {
         let (image, pod) = (Image::read()?, render(overlay)?);
-        let (entry, arguments) = (image.list("ENTRYPOINT")?, RefCell::new(arguments(&pod)?));
+        let (entry, arguments) = (image.list("ENTRYPOINT")?, RefCell::new(arguments(overlay, &pod)?));
         let [application, workstation] =
             ["application", "workstation"].map(|name| root_of(&format!("{overlay}-{name}"), 0));
-        let set = Self { overlay, network, pod, names, image, entry, arguments, application, workstation };
+        let set = Self {
+            overlay,
+            network,
+            pod,
+            names,
+            image,
+            entry,
+            arguments,
+            variables: RefCell::default(),
+            token: OnceCell::new(),
+            application,
+            workstation,
+        };
         for host in 1..=HOSTS_MAX {
             let root = set.root(host);
             set.image.unpack(binary, &root)?;
@@ -60,6 +80,7 @@ impl<'a> StatefulSet<'a> {
             set.image.unpack(binary, root)?;
             if let Some(secret) = set.client_secret() {
                 shell(&format!("cp -R {secret} {0}/client && chown -R 65532 {0}/client", root.display()))?;
+                shell(&format!("cp -R {PLACE}/certs {}", root.display()))?;
             }
         }
         resolve(&set.application, network, RESOLVER)?;
@@ -70,16 +91,26 @@ impl<'a> StatefulSet<'a> {
     pub(super) fn cluster(&self) -> Cluster<'_> {
         let start = |host: usize| {
             let mut command = self.exec(host, &self.root(host));
-            command.args(&self.arguments.borrow()[host - 1]);
+            command.args(&self.arguments.borrow()[host - 1]).envs(self.variables.borrow().clone());
             command
         };
         Cluster::new(self.overlay, start, |host| self.exec(host, &self.workstation))
     }
 
+    pub(super) fn turn_access_on(&self, cluster: &Cluster<'_>) -> Result<(), String> {
+        cluster.ask(1, &["access", "on", "--token-out", "/tmp/admin.token"], "")?;
+        let token = shell(&format!("cat {}/tmp/admin.token", self.workstation.display()))?;
+        self.token.set(token.trim().to_owned()).map_err(|_| "access control is on already".to_owned())
+    }
+
     /// Runs the lines of a procedure in the manual.
     pub(super) fn follow(&self, cluster: &mut Cluster<'_>, lines: &[String]) -> Result<(), String> {
         let pods = hosts().map(|host| shell_function(host, &self.exec(host, &self.root(host))));
-        let mut script = format!("cd {PLACE}\n{KUBECTL_EXEC}\n{}", pods.collect::<String>());
+        let mut bash = Command::new("bash");
+        bash.env_clear().env("PATH", crate::etcd::path()).env("ENGINE", "redb").current_dir(&self.workstation);
+        bash.envs(self.token.get().map(|token| ("D_ENGINE_TOKEN", token))).args(["-uo", "pipefail"]);
+        let mut session = Session::isolated(bash)?;
+        session.paste(&format!("{KUBECTL_EXEC}\n{WORKSTATION}\n{}", pods.collect::<String>()))?;
         let mut is_idle = false;
         for line in lines {
             let words: Vec<&str> = line.split(' ').collect();
@@ -95,7 +126,7 @@ impl<'a> StatefulSet<'a> {
                 ["kubectl", "apply", "-k", path] => {
                     let overlay = path.trim_start_matches("deploy/kubernetes/");
                     is_idle = overlay == "maintenance";
-                    self.arguments.replace(arguments(&render(overlay)?)?);
+                    self.arguments.replace(arguments(overlay, &render(overlay)?)?);
                     hosts().try_for_each(|host| cluster.start(host))?;
                 }
                 ["kubectl", "rollout", "status", ..] if is_idle => {
@@ -108,14 +139,22 @@ impl<'a> StatefulSet<'a> {
                 ["kubectl", "rollout", "status", ..] => {
                     hosts().try_for_each(|host| self.wait_until_ready(cluster, host))?;
                 }
-                _ => {
-                    let bash = |script: &str| {
-                        let mut bash = Command::new("bash");
-                        bash.env_clear().env("PATH", crate::etcd::path()).args(["-euc", script]);
-                        bash
-                    };
-                    runbook::run(line, &mut script, bash).map_err(|why| cluster.report(&why))?;
+                ["kubectl", "rollout", "restart", "statefulset", "d-engine"] => {
+                    for host in hosts().rev() {
+                        cluster.stop(host)?;
+                        cluster.start(host)?;
+                        self.wait_until_ready(cluster, host)?;
+                    }
                 }
+                ["kubectl", "create", "secret", "generic", name, ..] if self.pod.takes_variables_from(name) => {
+                    let pairs = words.iter().filter_map(|word| word.strip_prefix("--from-literal=")?.split_once('='));
+                    self.variables.replace(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect());
+                }
+                ["kubectl", "port-forward", "d-engine-1", "9081", "&"] => {
+                    drop(session.paste("forward='ip netns exec host1'")?)
+                }
+                ["kill", "$!"] => drop(session.paste("forward=")?),
+                _ => drop(session.paste(line).map_err(|why| cluster.report(&why))?),
             }
         }
         Ok(())
@@ -158,13 +197,17 @@ impl<'a> StatefulSet<'a> {
             let files = [("CA", "nodes-ca.pem"), ("CERT", "client.pem"), ("KEY", "client.key")];
             command.envs(files.map(|(name, file)| (format!("D_ENGINE_TLS_{name}"), format!("/client/{file}"))));
         }
+        command.envs(self.token.get().filter(|_| root != self.root(host)).map(|token| ("D_ENGINE_TOKEN", token)));
         command.args(&self.entry);
         command
     }
 }
 
-fn arguments(pod: &Pod) -> Result<Vec<Vec<String>>, String> {
-    (1..=HOSTS_MAX).map(|host| pod.arguments(host)).collect()
+/// The overlays of the runbooks get the arguments that `docs/deploy.md` gives for redb.
+fn arguments(overlay: &str, pod: &Pod) -> Result<Vec<Vec<String>>, String> {
+    let redb = ["--engine=redb", "--set=snapshot.checkpoints=true"].map(str::to_owned);
+    let more = if ["base", "tls"].contains(&overlay) { redb.to_vec() } else { Vec::new() };
+    (1..=HOSTS_MAX).map(|host| Ok([pod.arguments(host)?, more.clone()].concat())).collect()
 }
 
 /// Defines a shell function that is named like a pod and runs `command`.
