@@ -12,7 +12,7 @@ use std::fs::{self, File, TryLockError};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -31,7 +31,9 @@ pub(crate) const SLED: &str = "sled";
 const MAKING: &str = "MAKING";
 const VERSION: u32 = 1;
 /// The format of data that may have [chunks](crate::generation) or a [successor](succession).
-const DATA_VERSION_2: &str = "d-engine-sled data 2\n";
+pub(crate) const WITH_CHUNKS: u32 = 2;
+/// The format of data that may also have [long keys](crate::long_keys).
+pub(crate) const WITH_LONG_KEYS: u32 = 3;
 
 /// How long the last handle waits for sled's threads to close the files.
 const RELEASE_MAX: Duration = Duration::from_secs(10);
@@ -47,11 +49,15 @@ pub(crate) enum Content {
 
 impl Content {
     pub(crate) fn format(self) -> String {
+        self.format_of(VERSION)
+    }
+
+    fn format_of(self, version: u32) -> String {
         let name = match self {
             Self::Log => "log",
             Self::Data => "data",
         };
-        format!("d-engine-sled {name} {VERSION}\n")
+        format!("d-engine-sled {name} {version}\n")
     }
 }
 
@@ -71,7 +77,8 @@ pub(crate) struct Database {
     /// waits for the sync must get it.
     syncing: Mutex<BTreeSet<OsString>>,
     failure: OnceLock<String>,
-    is_version_2: AtomicBool,
+    /// The version in `FORMAT`. Shared with a successor.
+    version: Arc<Mutex<u32>>,
     /// The bytes that were admitted since a write last waited for sled's buffers.
     buffered: AtomicUsize,
     cached: AtomicUsize,
@@ -98,9 +105,12 @@ impl Database {
 
     fn open_located(open: OpenDirectory, dir: &Path, content: Content, cache_bytes: u64) -> Result<Self> {
         let lock = FileLock::of_directory(dir)?;
-        let is_version_2 = content == Content::Data && matches!(has_format(dir, DATA_VERSION_2), Ok(true));
+        let is_labelled = |version: &u32| {
+            content == Content::Data && matches!(has_format(dir, &content.format_of(*version)), Ok(true))
+        };
+        let version = [WITH_CHUNKS, WITH_LONG_KEYS].into_iter().find(is_labelled).unwrap_or(VERSION);
         let path = succession::current(dir)?;
-        let is_new = !is_used(dir, &path, &if is_version_2 { DATA_VERSION_2.to_owned() } else { content.format() })?;
+        let is_new = !is_used(dir, &path, &content.format_of(version))?;
         if is_new {
             begin_to_make(dir)?;
         } else {
@@ -108,7 +118,7 @@ impl Database {
             let _ = make_private(dir);
         }
         remove_unfinished(&path)?;
-        let database = Self::start(open, dir, path, Arc::new(lock), is_version_2, cache_bytes)?;
+        let database = Self::start(open, dir, path, Arc::new(lock), Arc::new(Mutex::new(version)), cache_bytes)?;
         database.flush()?;
         database.sync_everything(is_new.then_some(content))?;
         Ok(database)
@@ -119,29 +129,16 @@ impl Database {
         dir: &Path,
         path: PathBuf,
         lock: Arc<FileLock>,
-        is_version_2: bool,
+        version: Arc<Mutex<u32>>,
         cache_bytes: u64,
     ) -> Result<Self> {
         let db = open_sled(&path, cache_bytes)?;
         let file = path.join("db");
         let file = open_for_sync(&file).map_err(|error| Error::io(format!("opening {}", file.display()), error))?;
         let flusher = Some(Flusher::start(db.clone()).map_err(|error| Error::io("starting a thread", error))?);
-        let (dir, is_version_2, (syncing, failure, buffered, cached)) =
-            (dir.to_path_buf(), is_version_2.into(), Default::default());
-        Ok(Self {
-            db: Some(db),
-            flusher,
-            dir,
-            path,
-            open,
-            file,
-            syncing,
-            failure,
-            is_version_2,
-            buffered,
-            cached,
-            lock,
-        })
+        let dir = dir.to_path_buf();
+        let (syncing, failure, buffered, cached) = Default::default();
+        Ok(Self { db: Some(db), flusher, dir, path, open, file, syncing, failure, version, buffered, cached, lock })
     }
 
     /// The tree of that name, made if needed.
@@ -172,11 +169,12 @@ impl Database {
     }
 
     /// Makes earlier versions refuse the directory, because they would misread it.
-    pub(crate) fn label_as_version_2(&self) -> Result<()> {
-        if !self.is_version_2.load(Ordering::Relaxed) {
-            let written = write_format(&self.dir, DATA_VERSION_2).and_then(|()| sync_dir(&self.dir));
+    pub(crate) fn require_version(&self, needed: u32) -> Result<()> {
+        let mut version = lock(&self.version);
+        if *version < needed {
+            let written = write_format(&self.dir, &Content::Data.format_of(needed)).and_then(|()| sync_dir(&self.dir));
             written.map_err(|error| Error::refused(self.place("writing FORMAT"), error))?;
-            self.is_version_2.store(true, Ordering::Relaxed);
+            *version = needed;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! One generation of the data: a tree of pairs, and a tree with the chunks of large values.
+//! One generation of the data: a tree of pairs, a trie of those with [long keys](crate::long_keys), and a tree with the chunks of large values.
 //!
 //! A sled page holds up to 16 pairs of any size. Beyond 128 KiB it becomes a separate file, which the cache counts as a few bytes and
 //! so never evicts. Large values are therefore stored in chunks, under `id u64 | number u32`. The pair itself holds
@@ -8,10 +8,12 @@ use bytes::Bytes;
 use d_engine_core::{Error, Result};
 use sled::{IVec, Tree};
 
-use crate::database::Database;
+use crate::database::{Database, WITH_CHUNKS};
+use crate::long_keys::{LongKeys, is_long};
 
 const DATA: &str = "data-";
 const CHUNKS: &str = "chunks-";
+const LONG_KEYS: &str = "long-keys-";
 const INLINE_BYTES_MAX: usize = 4 << 10;
 /// sled evicts pages only after thousands of accesses, so its cache overshoots in proportion to this.
 const CHUNK_BYTES: usize = 2 << 10;
@@ -19,14 +21,32 @@ const CHUNK_BYTES: usize = 2 << 10;
 const REFERENCE: &[u8] = b"\xff\0d-engine-chunks\x01";
 
 pub(crate) struct Generation {
+    /// Also holds the long keys that version 0.3.4 or earlier has stored, until they are deleted. No key is in both trees.
     pub(crate) data: Tree,
+    pub(crate) long_keys: LongKeys,
     chunks: Tree,
 }
 
 impl Generation {
     pub(crate) fn open(database: &Database, number: u64) -> Result<Self> {
-        let [data, chunks] = tree_names(number);
-        Ok(Self { data: database.tree(&data)?, chunks: database.tree(&chunks)? })
+        let [data, long_keys, chunks] = tree_names(number);
+        Ok(Self {
+            data: database.tree(&data)?,
+            long_keys: LongKeys::open(database, &long_keys)?,
+            chunks: database.tree(&chunks)?,
+        })
+    }
+
+    pub(crate) fn get(&self, database: &Database, key: &[u8]) -> Result<Option<Bytes>> {
+        let stored = match self.get_whole(database, key)? {
+            None if is_long(key) => self.long_keys.get(database, key)?,
+            stored => stored,
+        };
+        stored.map(|stored| self.decode(database, &stored)).transpose()
+    }
+
+    fn get_whole(&self, database: &Database, key: &[u8]) -> Result<Option<IVec>> {
+        self.data.get(key).map_err(|error| database.error("reading a key", error))
     }
 
     /// Returns what to store for `value` in the tree of pairs, after writing its chunks. Only one thread at a time may call this.
@@ -34,7 +54,7 @@ impl Generation {
         if value.len() <= INLINE_BYTES_MAX && !value.starts_with(REFERENCE) {
             return Ok(value.into());
         }
-        database.label_as_version_2()?;
+        database.require_version(WITH_CHUNKS)?;
         database.note_cached(value.len());
         let id = database.new_id()?;
         for (number, chunk) in (0..).zip(value.chunks(CHUNK_BYTES)) {
@@ -55,16 +75,27 @@ impl Generation {
 
     /// Sets or deletes a pair, and removes the chunks of its previous value. Repeating the call changes nothing.
     pub(crate) fn apply(&self, database: &Database, key: &[u8], stored: Option<&IVec>) -> Result<()> {
-        let replaced = stored.map_or_else(|| self.data.remove(key), |stored| self.data.insert(key, stored));
-        let replaced = database.written("writing", replaced)?.filter(|replaced| Some(replaced) != stored);
+        // Even a failed read leaves a batch incomplete.
+        let replaced = self.replace(database, key, stored).map_err(|error| database.poison(error))?;
+        let replaced = replaced.filter(|replaced| Some(replaced) != stored);
         let Some((id, len)) = replaced.as_deref().and_then(reference) else { return Ok(()) };
         chunk_keys(id, len)
             .try_for_each(|key| database.written("removing a large value", self.chunks.remove(key)).map(drop))
     }
+
+    fn replace(&self, database: &Database, key: &[u8], stored: Option<&IVec>) -> Result<Option<IVec>> {
+        let is_whole = !is_long(key) || self.get_whole(database, key)?.is_some();
+        match stored {
+            Some(stored) if is_whole => database.written("writing", self.data.insert(key, stored)),
+            None if is_whole => database.written("writing", self.data.remove(key)),
+            Some(stored) => self.long_keys.insert(database, key, stored),
+            None => self.long_keys.remove(database, key),
+        }
+    }
 }
 
-pub(crate) fn tree_names(number: u64) -> [String; 2] {
-    [DATA, CHUNKS].map(|kind| format!("{kind}{number:016x}"))
+pub(crate) fn tree_names(number: u64) -> [String; 3] {
+    [DATA, LONG_KEYS, CHUNKS].map(|kind| format!("{kind}{number:016x}"))
 }
 
 /// Whether an interrupted snapshot has left the trees of a second generation.

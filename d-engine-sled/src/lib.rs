@@ -33,6 +33,7 @@
 //! * Version 0.34 no longer gets fixes, and its successor is unfinished.
 
 mod backend;
+mod cursor;
 mod database;
 mod descending;
 mod engine;
@@ -40,6 +41,7 @@ mod generation;
 mod journal;
 mod kv_store;
 mod log_store;
+mod long_keys;
 mod meta_store;
 mod mirror;
 mod scan;

@@ -12,6 +12,7 @@ use d_engine_core::{Direction, Error, KeyRange, Result, WriteBatch, WriteOp};
 use crate::database::Database;
 use crate::generation::{self, Generation};
 use crate::journal::{Journal, Recovery};
+use crate::long_keys;
 use crate::scan::Scan;
 
 const META: &str = "meta";
@@ -49,7 +50,7 @@ impl Trees {
                     .map_err(|_| Error::corrupt(database.place("the generation number is not 8 bytes long")))?,
             ),
         };
-        let [name, _] = generation::tree_names(number);
+        let [name, ..] = generation::tree_names(number);
         if number > 0 && !database.tree_names()?.contains(&name) {
             return Err(Error::corrupt(database.place(&format!("the tree {name} is missing"))));
         }
@@ -89,11 +90,6 @@ impl Trees {
         Ok(writer)
     }
 
-    fn read(&self, current: &Generation, key: &[u8]) -> Result<Option<Bytes>> {
-        let found = current.data.get(key).map_err(|error| self.database.error("reading a key", error))?;
-        found.map(|stored| current.decode(&self.database, &stored)).transpose()
-    }
-
     /// Adds pairs to a database that does not count yet, and so needs no journal.
     pub(crate) fn fill(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
         let current = self.current();
@@ -112,7 +108,7 @@ impl Trees {
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.read(&self.current(), key)
+        self.current().get(&self.database, key)
     }
 
     pub(crate) fn scan_within(
@@ -149,7 +145,11 @@ impl Trees {
         let mut latest = BTreeMap::new();
         for op in &batch.ops {
             match op {
-                WriteOp::Put(key, value) => latest.insert(&key[..], Some(value)),
+                WriteOp::Put(key, value) => {
+                    // If this fails, nothing has changed yet.
+                    long_keys::prepare(&self.database, key)?;
+                    latest.insert(&key[..], Some(value))
+                }
                 WriteOp::Delete(key) => latest.insert(&key[..], None),
             };
         }
@@ -173,7 +173,7 @@ impl Trees {
     /// At one point in time, though there are no views.
     pub(crate) fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
         let current = self.current();
-        keys.iter().map(|key| self.read(&current, key)).collect()
+        keys.iter().map(|key| current.get(&self.database, key)).collect()
     }
 }
 

@@ -251,7 +251,7 @@ fn a_garbled_format_file_is_damage_and_a_newer_one_is_unsupported() {
     for garbled in [&b"d-engine-sled d\xe1ta 1\n"[..], b"d-engine-sled da", b""] {
         assert!(matches!(open_with(garbled), Err(Error::Corrupt { .. })), "{garbled:?}");
     }
-    assert!(matches!(open_with(b"d-engine-sled data 3\n"), Err(Error::Unsupported { .. })));
+    assert!(matches!(open_with(b"d-engine-sled data 4\n"), Err(Error::Unsupported { .. })));
     open_with(b"d-engine-sled data 1\n").unwrap();
 }
 
@@ -348,4 +348,19 @@ fn the_last_write_of_an_idle_store_reaches_its_file() {
         std::fs::read(dir.path().join("sled/db")).unwrap().windows(VALUE.len()).any(|bytes| bytes == VALUE)
     };
     assert!((0..600).any(is_written));
+}
+
+#[test]
+fn keys_with_a_long_shared_prefix_leave_no_files_of_old_index_pages() {
+    for prefix_bytes in [124, 1020, 5000] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = SledKvStore::open(dir.path()).unwrap();
+        for number in 0..3000u32 {
+            let mut batch = WriteBatch::new();
+            batch.put([&vec![b'p'; prefix_bytes][..], &number.to_be_bytes()].concat(), "v");
+            store.write(batch).unwrap();
+        }
+        store.flush().unwrap();
+        assert_eq!(dir.path().join("sled/blobs").read_dir().unwrap().count(), 0, "a prefix of {prefix_bytes} bytes");
+    }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use d_engine_core::directory::{replace_file, sync_dir};
 use d_engine_core::{Error, Result};
 
-use super::{Database, SLED, sync_files};
+use super::{Database, SLED, WITH_CHUNKS, sync_files};
 
 const CURRENT: &str = "CURRENT";
 /// The databases take these names in turn.
@@ -28,14 +28,23 @@ pub(super) fn current(dir: &Path) -> Result<PathBuf> {
 impl Database {
     /// Creates an empty database that does not count yet.
     pub(crate) fn successor(&self, cache_bytes: u64) -> Result<Self> {
-        self.remove_others().and_then(|()| self.label_as_version_2())?;
+        self.remove_others().and_then(|()| self.require_version(WITH_CHUNKS))?;
         self.open_successor(cache_bytes)
     }
 
     /// Opens the database that does not count, which must be closed.
     pub(crate) fn open_successor(&self, cache_bytes: u64) -> Result<Self> {
         let path = self.dir.join(self.other_name());
-        self.open.within(|_| Self::start(self.open.clone(), &self.dir, path, Arc::clone(&self.lock), true, cache_bytes))
+        self.open.within(|_| {
+            Self::start(
+                self.open.clone(),
+                &self.dir,
+                path,
+                Arc::clone(&self.lock),
+                Arc::clone(&self.version),
+                cache_bytes,
+            )
+        })
     }
 
     /// Durably makes this the database that counts. Nothing may write to either meanwhile.
