@@ -231,14 +231,25 @@ pub(super) fn check_host_port(address: &str) -> Result<(), String> {
             Ok(())
         };
     }
-    let good = address
-        .rsplit_once(':')
-        .is_some_and(|(host, port)| !host.is_empty() && !host.contains(':') && port.parse::<u16>().is_ok());
-    if good && d_engine_api::printable(address) == address {
+    let good = address.rsplit_once(':').is_some_and(|(host, port)| is_host_name(host) && port.parse::<u16>().is_ok());
+    if good {
         Ok(())
+    } else if has_placeholder(address) {
+        Err(format!(
+            "\"{address}\" is not a valid address; variables are not expanded, so give the host and port themselves"
+        ))
     } else {
         Err(format!("\"{address}\" is not a valid address; use host:port, such as node1:9081"))
     }
+}
+
+/// Whether `address` has a variable of a shell or a template in it.
+pub(crate) fn has_placeholder(address: &str) -> bool {
+    address.contains(['$', '{', '<'])
+}
+
+fn is_host_name(host: &str) -> bool {
+    !host.is_empty() && host.chars().all(|it| it.is_alphanumeric() || ".-_".contains(it))
 }
 
 #[cfg(test)]
@@ -330,5 +341,22 @@ mod tests {
         let config = NodeConfig::for_dir("x").listen("0.0.0.0:9081").advertise("node1:9081");
         config.check().unwrap();
         assert_eq!(config.advertised(), "node1:9081");
+    }
+
+    #[test]
+    fn a_placeholder_is_not_a_host_name() {
+        let errors = |address: &str| {
+            let new = || NodeConfig::new(1, "x");
+            let mut etcd = new();
+            etcd.etcd.advertise = Some(format!("http://{address}"));
+            [new().advertise(address), new().join(address), new().seeds([address]), new().peers([(1, address)]), etcd]
+                .map(|config| config.check().is_err())
+        };
+        for address in ["${HOST}:9081", "$(POD_NAME).db:9081", "{{ host }}:9081", "<host>:9081"] {
+            assert_eq!(errors(address), [true; 5], "{address}");
+        }
+        for address in ["db-0.my_service.local.:9081", "10.0.0.1:9081", "[fe80::1%2]:9081"] {
+            assert_eq!(errors(address), [false; 5], "{address}");
+        }
     }
 }

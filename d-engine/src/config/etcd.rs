@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use super::EtcdSection;
+use super::{EtcdSection, has_placeholder};
 
 impl EtcdSection {
     /// Validates the section and returns each problem as a `(key, reason)` pair.
@@ -18,10 +18,9 @@ impl EtcdSection {
             add("listen", "is required because etcd.metrics_listen is set".to_owned());
         }
         for url in self.advertise.iter().flat_map(|urls| urls.split(',')).map(str::trim) {
-            if !url
-                .split_once("://")
-                .is_some_and(|(scheme, host)| matches!(scheme, "http" | "https") && !host.is_empty())
-            {
+            if !url.split_once("://").is_some_and(|(scheme, host)| {
+                matches!(scheme, "http" | "https") && !host.is_empty() && !has_placeholder(host)
+            }) {
                 add("advertise", format!("\"{url}\" is not a valid URL; use http://host:port or https://host:port"));
             }
         }

@@ -92,7 +92,9 @@ impl Restore {
                 return fail("node ids must be 1 or more".to_owned());
             }
             let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty());
-            if port.is_none_or(|(_, port)| port.parse::<u16>().map_or(true, |port| port == 0)) {
+            if port.is_none_or(|(_, port)| port.parse::<u16>().map_or(true, |port| port == 0))
+                || crate::config::has_placeholder(address)
+            {
                 return fail(format!("invalid address {address:?} for node {node}; use host:port"));
             }
             if let Some((other, _)) = self.members[..place].iter().find(|(other, at)| other == node || at == address) {
