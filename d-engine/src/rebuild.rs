@@ -383,7 +383,7 @@ fn claim(dir: &Path) -> Result<(), RebuildError> {
 fn content(dir: &Path) -> Result<Vec<String>, RebuildError> {
     let paths = entries(dir).map_err(StartupError::system("listing the new data directory"))?;
     let names = paths.iter().filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned()));
-    Ok(names.filter(|name| name != "lost+found").collect())
+    Ok(names.filter(|name| !volume::SYSTEM_ENTRIES.contains(&name.as_str())).collect())
 }
 
 /// Takes back a claim and everything that was made since, the marker last. What cannot be removed stays marked.

@@ -64,11 +64,19 @@ fn find(dir: &Path, log: Log) -> Result<Option<PathBuf>, StartupError> {
         // The node may be new, or has given up its old log. It can receive a snapshot, but installs one only as a member.
         (Log::Empty(Some(_)), _) | (_, Some(Stage::Rejoining)) => snapshots.rfind(|path| !is_installing(path)),
         (Log::Absent { opens_kv: true }, _) => {
-            let kv = || Some(dir.join(KV)).filter(|kv| volume::contents(kv).is_ok_and(|files| !files.is_empty()));
+            let kv = || {
+                Some(dir.join(KV))
+                    .filter(|kv| volume::contents(kv).is_ok_and(|files| !files.iter().all(|file| is_hidden(file))))
+            };
             snapshots.next_back().or_else(|| first_of(AFTER_HARD_STATE)).or_else(kv).or_else(|| first_of(&[SEAL]))
         }
         _ => snapshots.next_back().or_else(|| first_of(AFTER_HARD_STATE)),
     })
+}
+
+/// A new volume may come with hidden entries.
+fn is_hidden(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."))
 }
 
 /// Refuses stores that have less than the [progress] that an earlier run has recorded. Writes nothing.

@@ -19,6 +19,8 @@ use crate::util::os::{is_mount_point, is_same_directory, link_directory};
 
 /// The subdirectories of a data directory in which the node opens stores.
 pub(crate) const STORES: [&str; 4] = [LOG, KV, STATE, SNAPSHOTS];
+/// Entries that belong to a file system or a file server, and cannot be moved.
+pub(crate) const SYSTEM_ENTRIES: [&str; 3] = ["lost+found", ".snapshot", ".zfs"];
 const ASIDE: &str = ".aside";
 /// Collects a store's files in [`ASIDE`] until it has all of them.
 const MOVING: &str = "moving";
@@ -209,7 +211,7 @@ pub(super) fn unused(path: &Path) -> PathBuf {
 
 fn list(store: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = entries(store)?;
-    paths.retain(|path| !path.ends_with(ASIDE) && !path.ends_with("lost+found"));
+    paths.retain(|path| !path.ends_with(ASIDE) && !SYSTEM_ENTRIES.iter().any(|name| path.ends_with(name)));
     Ok(paths)
 }
 

@@ -120,7 +120,10 @@ fn move_contents(dir: &Path, id: &str) -> Result<(), Error> {
             sync_file(&old.join(name))?;
         }
         move_out(dir, &old, |name| {
-            [REPLACED, ENGINE, "lost+found"].contains(&name) || name.starts_with(RECOVERED) || name.starts_with(OLD)
+            [REPLACED, ENGINE].contains(&name)
+                || volume::SYSTEM_ENTRIES.contains(&name)
+                || name.starts_with(RECOVERED)
+                || name.starts_with(OLD)
         })?;
         rename_new(&recovered, &installing)?;
     }

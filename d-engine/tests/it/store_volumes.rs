@@ -15,6 +15,7 @@ pub(crate) fn attach(dir: &Path) {
     fs::create_dir_all(dir).unwrap();
     for store in STORES {
         fs::create_dir_all(dir.with_extension(store).join("lost+found")).unwrap();
+        fs::create_dir_all(dir.with_extension(store).join(".snapshot")).unwrap();
         symlink(dir.with_extension(store), dir.join(store)).unwrap();
     }
 }
@@ -23,6 +24,7 @@ pub(crate) fn assert_attached(dir: &Path) {
     for store in STORES {
         assert_eq!(fs::read_link(dir.join(store)).unwrap(), dir.with_extension(store));
         assert!(dir.join(store).join("lost+found").exists());
+        assert!(dir.join(store).join(".snapshot").exists());
     }
 }
 
@@ -105,4 +107,13 @@ async fn a_half_moved_state_is_rebuilt_and_a_shared_volume_is_never_emptied() {
     let error = Survivor::open(&dir, file_stores).await.unwrap().force_new_cluster().await.unwrap_err();
     assert!(error.to_string().contains("a directory of its own"), "{error}");
     assert_eq!(swap(&dir, "").await, "second");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hidden_file_on_a_new_volume_is_no_trace_of_an_earlier_run() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("node");
+    attach(&dir);
+    fs::write(dir.join("kv/.keep"), "").unwrap();
+    assert_eq!(swap(&dir, "first").await, "");
 }
