@@ -218,7 +218,8 @@ impl NodeBuilder {
     #[cfg(feature = "embedded")]
     pub async fn check(self) -> Vec<StartupError> {
         let found = crate::error::blocking("running the startup checks", move || {
-            Ok(crate::open::problems(&self.parts, &self.config))
+            let problems = crate::open::problems(&self.parts, &self.config);
+            Ok(problems.into_iter().map(|error| error.advised_for(&self.config)).collect())
         });
         found.await.unwrap_or_else(|error| vec![error])
     }
@@ -338,7 +339,7 @@ impl Assembled {
                 let node = repair::Unstarted { config: &config, router: router.as_ref(), notice: &notice };
                 repair::after(error, &closed, node, &mut attempts)
                     .await
-                    .map_err(|error| crate::data_dir::stale::mention(&config.node.data_dir, error))?;
+                    .map_err(|error| crate::data_dir::stale::mention(&config, error).advised_for(&config))?;
                 if closed.is_machine_given() {
                     let why = "a state machine can be started only once; start the node again with a new one".into();
                     return Err(StartupError::RepairPending { damage, why });

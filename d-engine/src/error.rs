@@ -230,6 +230,17 @@ const STORAGE_REMEDY: Remedy = Remedy(
      salvage the state with `d-engine recover`, or restore a backup",
 );
 
+pub(crate) const REBUILD_REMEDY: Remedy = Remedy(
+    "move the subdirectory kv out of the data directory, or start the node with repair.automatic = true. The node then \
+     rebuilds its state from its snapshot and log. With snapshot.checkpoints, it may need a peer or a backup",
+);
+
+/// The remedy if `repair.automatic` is already set.
+const PEER_REMEDY: Remedy = Remedy(
+    "start the node while the other members are running, or replace it (`d-engine member replace`). If no majority is \
+     left, salvage the state with `d-engine recover`, or restore a backup",
+);
+
 /// Returns the remedy for a damaged data directory, unless the store has given one.
 fn remedy(doing: &str, source: &d_engine_core::Error) -> String {
     let is_own_data = StartupStep::named(doing).is_some_and(StartupStep::reads_own_store);
@@ -262,6 +273,35 @@ impl StartupError {
             Self::Directory(error) => error.cause(),
             error => Remedy::strip(&error.to_string()).to_owned(),
         }
+    }
+
+    /// Replaces the advice to set `repair.automatic`, if it is set.
+    pub(crate) fn advised_for(mut self, config: &crate::config::NodeConfig) -> Self {
+        if !config.repair.automatic {
+            return self;
+        }
+        let advice = match &mut self {
+            Self::Directory(StartError::LogIncomplete { .. }) => {
+                "Mount the log's volume or connect its database, and start the node again. If the log is lost, only a \
+                 majority of other members can repair the node. Without one, salvage the state with `d-engine recover`, or \
+                 restore a backup. If the node crashed during its first start and never had data, empty the directory"
+            }
+            Self::Directory(StartError::StateBehindLog { .. }) => {
+                "Nothing was changed. Mount the state's volume or connect its database, and start the node again. If the \
+                 state is lost, the node needs a peer or a backup: start another member, or restore a backup if none is left"
+            }
+            Self::Storage { doing, source } => {
+                let has_default = !remedy(doing, source).is_empty();
+                if let d_engine_core::Error::Corrupt { place, .. } = source
+                    && (has_default || place.contains(REBUILD_REMEDY.0))
+                {
+                    *place = format!("{}{PEER_REMEDY}", place.replace(&REBUILD_REMEDY.to_string(), ""));
+                }
+                return self;
+            }
+            _ => return self,
+        };
+        Self::Damaged { why: format!("{}. {advice}", self.cause()) }
     }
 
     /// Wraps an error of the stores or the state machine.

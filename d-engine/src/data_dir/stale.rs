@@ -62,8 +62,8 @@ pub(crate) fn contents(dir: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// Names the stale data in the error of a start that could not rebuild it.
-pub(crate) fn mention(dir: &Path, error: StartupError) -> StartupError {
-    let Some(stale) = find(dir) else { return error };
+pub(crate) fn mention(config: &crate::NodeConfig, error: StartupError) -> StartupError {
+    let Some(stale) = find(&config.node.data_dir) else { return error };
     let note = format!("the data of the last run, which may be incomplete, is kept in {}", stale.display());
     match error {
         StartupError::Storage { doing, source: Error::Corrupt { place, indexes } } => {
@@ -71,7 +71,7 @@ pub(crate) fn mention(dir: &Path, error: StartupError) -> StartupError {
         }
         StartupError::Directory(
             StartError::SnapshotLost { .. } | StartError::StateBehindLog { .. } | StartError::NoMembership,
-        ) => StartupError::Damaged { why: format!("{error}; {note}") },
+        ) => StartupError::Damaged { why: format!("{}; {note}", error.advised_for(config)) },
         error => error,
     }
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use d_engine_core::{Error, MetaStore, Remedy, StateMachine};
+use d_engine_core::{Error, MetaStore, StateMachine};
 
 use crate::StartupError;
 use crate::backend::Storage;
@@ -11,12 +11,7 @@ use crate::damage::unless_panic;
 use crate::data_dir::identity_file::{Expected, check_cluster};
 use crate::data_dir::traces::{self, Log};
 use crate::data_dir::{restore_marker, second_cluster};
-use crate::error::{StartupStep, blocking};
-
-const REBUILD: Remedy = Remedy(
-    "move the subdirectory kv out of the data directory, or start the node with repair.automatic = true. The node then \
-     rebuilds its state from its snapshot and log. With snapshot.checkpoints, it may need a peer or a backup",
-);
+use crate::error::{REBUILD_REMEDY, StartupStep, blocking};
 
 /// Refuses an empty log in a directory that has had another one. This precedes the decision to found or join a cluster.
 pub(crate) async fn admit_empty_log(dir: &Path, storage: &Storage) -> Result<(), StartupError> {
@@ -59,7 +54,7 @@ pub(crate) fn claim_state(dir: &Path, machine: &dyn StateMachine, cluster: u128)
     }
     if let Some(other) = unless_panic(dir, || machine.recorded_cluster())?.filter(|other| *other != cluster) {
         return Err(Error::corrupt(format!(
-            "{}: the key-value data belongs to cluster {other:032x}, but the log belongs to cluster {cluster:032x}{REBUILD}",
+            "{}: the key-value data belongs to cluster {other:032x}, but the log belongs to cluster {cluster:032x}{REBUILD_REMEDY}",
             dir.display()
         )));
     }

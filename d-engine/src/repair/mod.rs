@@ -109,7 +109,9 @@ pub(crate) async fn open(mut parts: Parts, node: Unstarted<'_>) -> Result<Parts,
             parts.check_voter(&own).map(|()| parts)
         });
         match opened.await {
-            Err(error) => after(error, &closed, node, &mut attempts).await?,
+            Err(error) => {
+                after(error, &closed, node, &mut attempts).await.map_err(|error| error.advised_for(config))?
+            }
             opened => return opened,
         }
         parts = closed;
@@ -222,7 +224,7 @@ pub async fn open_repaired<S: Send + 'static>(
     if let Some(error) = error {
         quarantine::check_limit(config, &repair.marker)?;
         match repair.obtain_consent(None).await {
-            Err(StartupError::Damaged { .. }) => return Err(error),
+            Err(StartupError::Damaged { .. }) => return Err(error.advised_for(config)),
             consent => consent?,
         }
     }

@@ -45,9 +45,11 @@ pub(crate) fn watch(
             let was_suspected = std::mem::replace(&mut is_suspected, error.is_some());
             let Some(error) = error.filter(|_| was_suspected) else { continue };
             let Some(node) = node.upgrade() else { return };
+            let how =
+                if node.config.repair.automatic { "on an empty directory" } else { "with repair.automatic = true" };
             let why = format!(
                 "{error}. Put the node's volume or directory at that path, and restart the node. If its data is lost, \
-                 restart it with repair.automatic = true, or replace it (`d-engine member replace`)"
+                 restart it {how}, or replace it (`d-engine member replace`)"
             );
             tracing::error!(
                 node = node.id(),
