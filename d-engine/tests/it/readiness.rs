@@ -32,3 +32,18 @@ async fn a_node_that_waits_for_a_snapshot_is_not_ready_and_is_not_counted_on() {
     until("the node is ready", || node.readiness().is_ok()).await;
     assert!(node.status().applied >= snapshot);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_metrics_page_of_a_waiting_node_gives_the_reason_for_the_wait() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    let site = crate::support::OverTcp::new(1);
+    let notice = d_engine::RepairNotice::default();
+    let pending = d_engine::StartupError::RepairPending { damage: "no log".into(), why: "no peer responds".into() };
+    notice.show(&site.config(1), &pending).await.unwrap();
+    let mut stream = tokio::net::TcpStream::connect(site.address(1)).await.unwrap();
+    stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await.unwrap();
+    let mut page = String::new();
+    stream.read_to_string(&mut page).await.unwrap();
+    assert!(page.starts_with("HTTP/1.1 503") && page.contains("the node has damaged data"), "{page}");
+}

@@ -138,6 +138,11 @@ fn metrics(node: &dyn NodeService) -> Response<Bytes> {
     const KIND: &str = "text/plain; version=0.0.4; charset=utf-8";
     match node.metrics_text() {
         Some(metrics) => super::answer::of_kind(KIND, metrics),
+        // Only a node that has opened its data directory has an incarnation.
+        None if node.status().incarnation == 0 => {
+            let why = node.readiness().err().unwrap_or_default();
+            text(StatusCode::SERVICE_UNAVAILABLE, format!("there are no metrics until the node has started: {why}"))
+        }
         None => text(
             StatusCode::NOT_FOUND,
             "this process does not collect metrics; an application that embeds d-engine must enable the `prometheus` \
