@@ -11,6 +11,10 @@ use serde_json::json;
 use super::client::ClientArguments;
 use super::output::{Format, print_error};
 
+/// Enough for any explanation. A message that quotes its input can be as long as that input.
+const LINE_CHARS_MAX: usize = 4000;
+const MESSAGE_CHARS_MAX: usize = 32_000;
+
 /// Exit codes, as `d-engine --help` lists them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {
@@ -143,15 +147,32 @@ impl Failure {
         if self.why.is_empty() {
             return;
         }
+        let why = abridged(&self.why);
         let next = self.next.as_deref().map(crate::program::own_command);
         if format == Format::Json {
-            return print_error(json!({ "error": self.why, "next": next, "exit": self.exit.code() }));
+            return print_error(json!({ "error": why, "next": next, "exit": self.exit.code() }));
         }
-        print_error(format_args!("error: {}", escaped(&self.why)));
+        print_error(format_args!("error: {}", escaped(&why)));
         if let Some(next) = next {
             print_error(format_args!("try: {}", printable(&next)));
         }
     }
+}
+
+/// Bounds a message and each of its lines. Their ends stay, because they give the place and the remedy.
+fn abridged(message: &str) -> String {
+    let lines: Vec<_> = message.split('\n').map(|line| without_middle(line, LINE_CHARS_MAX)).collect();
+    without_middle(&lines.join("\n"), MESSAGE_CHARS_MAX)
+}
+
+/// Keeps only a tenth of `chars_max` at each end of a longer text.
+fn without_middle(text: &str, chars_max: usize) -> String {
+    if text.chars().nth(chars_max).is_none() {
+        return text.to_owned();
+    }
+    let head: usize = text.chars().take(chars_max / 10).map(char::len_utf8).sum();
+    let tail: usize = text.chars().rev().take(chars_max / 10).map(char::len_utf8).sum();
+    format!("{}… ({} bytes omitted) …{}", &text[..head], text.len() - head - tail, &text[text.len() - tail..])
 }
 
 /// Escapes what a message has echoed from a user or a node. It keeps the lines and tabs, with which configuration errors are laid out.

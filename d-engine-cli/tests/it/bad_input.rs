@@ -233,3 +233,18 @@ fn a_damaged_directory_is_not_changed_and_no_command_that_founds_a_cluster_is_su
     assert!(ran.err.contains("hard_state") && !ran.err.contains("--data"), "{ran:?}");
     assert_eq!(std::fs::read(&state).unwrap().len(), 4096);
 }
+
+#[test]
+fn an_error_quotes_only_the_ends_of_a_long_input() {
+    let long = format!("\"{}\"\n", "ä".repeat(100_000));
+    let address = free_address();
+    for (arguments, input, said) in [
+        (&["import", "-", "--endpoints", &address][..], long.clone(), "Nothing was imported"),
+        (&["txn", "-o", "json", "--endpoints", &address], long.clone(), "a transaction must start with"),
+        (&["config", "check", "-"], format!("node.id = {long}"), "node.id must be"),
+    ] {
+        let ran = common::run_with_input(arguments, input.as_bytes());
+        assert!(ran.err.len() < 5000, "{arguments:?}: {} bytes", ran.err.len());
+        assert!(ran.code == 2 && ran.err.contains(said), "{ran:?}");
+    }
+}
