@@ -106,12 +106,14 @@ impl CheckVerdict {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ScrubReport {
-    /// When the scrub finished, in milliseconds since the Unix epoch.
+    /// When the scrub finished, in milliseconds since the Unix epoch. 0 if damage was found before the first one finished.
     pub at_ms: u64,
     /// The number of bytes that it read.
     pub bytes: u64,
     /// Damage that has not been repaired yet, with the file and the remedy.
     pub damage: Option<String>,
+    /// Why some of the data was not checked. Releases up to 0.3.4 never set it.
+    pub skipped: Option<String>,
 }
 
 /// A repair that a node made to its own data.
@@ -142,4 +144,8 @@ pub struct BackupReport {
     pub lag_ms: u64,
     /// Why the last attempt failed. `None` after a success.
     pub error: Option<String>,
+    /// Whether that error stops all uploads until an operator changes the configuration.
+    pub needs_operator: bool,
+    /// The index of the newest base, if no consistency check could confirm it. Only the leader reports this.
+    pub unchecked_base: Option<u64>,
 }

@@ -76,6 +76,13 @@ impl NodeReport {
         Self { failure_kind: status.failure.as_deref().map(FailureKind::of_text), status, ..Self::default() }
     }
 
+    /// Whether the node cannot start until its store is available, writable and has room. Its data may well be intact.
+    #[doc(hidden)]
+    pub fn awaits_storage(&self) -> bool {
+        self.status.incarnation == 0
+            && matches!(self.failure_kind, Some(FailureKind::Backend | FailureKind::ReadOnly | FailureKind::DiskFull))
+    }
+
     /// Whether any of the node's certificates satisfies `test`. Older releases report only the first expiry.
     #[doc(hidden)]
     pub fn has_certificate(&self, test: impl Fn(&crate::CertificateStatus) -> bool) -> bool {

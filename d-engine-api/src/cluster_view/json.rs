@@ -106,7 +106,7 @@ fn check(check: &CheckReport) -> Value {
 }
 
 fn scrub(scrub: &ScrubReport) -> Value {
-    json!({ "at_ms": scrub.at_ms, "bytes": scrub.bytes, "damage": scrub.damage })
+    json!({ "at_ms": scrub.at_ms, "bytes": scrub.bytes, "damage": scrub.damage, "skipped": scrub.skipped })
 }
 
 fn repair(repair: &RepairReport) -> Value {
@@ -120,6 +120,8 @@ fn backup(backup: &BackupReport) -> Value {
         "uploaded_at_ms": backup.uploaded_at_ms,
         "lag_ms": backup.lag_ms,
         "error": backup.error,
+        "needs_operator": backup.needs_operator,
+        "unchecked_base": backup.unchecked_base,
     })
 }
 

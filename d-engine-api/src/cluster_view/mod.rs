@@ -174,7 +174,8 @@ impl ClusterView {
         let voters = self.nodes.iter().filter(|node| node.kind.as_deref().is_some_and(|kind| kind != "learner"));
         let is_empty =
             |node: &&NodeView| node.status().is_some_and(|own| own.cluster == 0 && Some(own.node) == node.node);
-        let lost: Vec<u64> = voters.filter(is_empty).filter_map(|node| node.node).collect();
+        let opened = voters.filter(|node| !node.report.as_ref().is_ok_and(NodeReport::awaits_storage));
+        let lost: Vec<u64> = opened.filter(is_empty).filter_map(|node| node.node).collect();
         (!lost.is_empty() && self.voters.saturating_sub(lost.len()) < self.quorum()).then_some(lost)
     }
 

@@ -25,6 +25,8 @@ pub struct ClusterNote {
     pub nodes: Vec<u64>,
     /// The statement.
     pub text: String,
+    /// Whether a note of the level `Info` says that something has not been checked, rather than that it is in order.
+    pub is_unchecked: bool,
 }
 
 /// How urgent a [`ClusterNote`] is.
@@ -40,7 +42,11 @@ pub enum NoteLevel {
 
 impl ClusterNote {
     pub(super) fn new(topic: &'static str, level: NoteLevel, nodes: &[u64], text: String) -> Self {
-        Self { topic, level, nodes: nodes.to_vec(), text }
+        Self { topic, level, nodes: nodes.to_vec(), text, is_unchecked: false }
+    }
+
+    fn unchecked_if(self, is_unchecked: bool) -> Self {
+        Self { is_unchecked: is_unchecked && self.level == NoteLevel::Info, ..self }
     }
 }
 
@@ -93,7 +99,7 @@ impl ClusterView {
             // Releases that report no priority run no checks.
             let runs_checks = self.reports().any(|(_, report)| report.leader_priority.is_some());
             let text = "no check has finished since the nodes started".to_owned();
-            return runs_checks.then(|| ClusterNote::new(TOPIC, NoteLevel::Info, &[], text));
+            return runs_checks.then(|| ClusterNote::new(TOPIC, NoteLevel::Info, &[], text).unchecked_if(true));
         };
         // A member that is down is reported as such, and is checked when it returns.
         let is_up = |id: &u64| self.nodes.iter().any(|node| node.node == Some(*id) && node.takes_part);
@@ -102,7 +108,8 @@ impl ClusterView {
             CheckVerdict::Incomplete if check.unchecked.iter().any(is_up) => (NoteLevel::Warning, &check.unchecked),
             _ => (NoteLevel::Info, &check.unchecked),
         };
-        Some(ClusterNote::new(TOPIC, level, about, format!("{check}, {}", self.ago(check.at_ms))))
+        let note = ClusterNote::new(TOPIC, level, about, format!("{check}, {}", self.ago(check.at_ms)));
+        Some(note.unchecked_if(check.verdict != CheckVerdict::Equal))
     }
 
     fn scrub_notes(&self) -> Vec<ClusterNote> {
@@ -112,7 +119,11 @@ impl ClusterView {
             let text = format!("node {node}: {}", scrub.damage.as_ref()?);
             Some(ClusterNote::new(TOPIC, NoteLevel::Problem, &[node], text))
         });
-        let mut notes: Vec<_> = damaged.collect();
+        let incomplete = scrubs().filter_map(|(node, scrub)| {
+            let text = format!("node {node} was not checked completely: {}", scrub.skipped.as_ref()?);
+            Some(ClusterNote::new(TOPIC, NoteLevel::Warning, &[node], text))
+        });
+        let mut notes: Vec<_> = damaged.chain(incomplete).collect();
         if let Some(oldest) = scrubs().map(|(_, scrub)| scrub.at_ms).min().filter(|_| notes.is_empty()) {
             let ids: Vec<_> = scrubs().map(|(node, _)| node).collect();
             let text = format!("no damage was found on {}, {}", nodes(&ids), self.ago(oldest));
@@ -154,7 +165,9 @@ impl ClusterView {
             .filter(|leader| self.reports().any(|(node, own)| node == leader.node && own.backup.is_some()));
         let has_all = uploader.is_some_and(|leader| *index >= leader.applied);
         let is_pending = *lag_ms > 0 || backup.pending_since_ms.is_some();
-        let text = if *lag_ms > 1000 || uploader.is_some() && !has_all {
+        let text = if backup.needs_operator {
+            format!("uploads to {url} have stopped")
+        } else if *lag_ms > 1000 || uploader.is_some() && !has_all {
             format!("{url} is {} behind, at entry {index}", duration(*lag_ms))
         } else if uploader.is_none() || backup.error.is_some() {
             format!("{url} was at entry {index} when it was last checked")
@@ -163,8 +176,14 @@ impl ClusterView {
         } else {
             format!("{url} is up to date at entry {index}")
         };
-        let level = if *lag_ms > BACKUP_LAG_MS_MAX { NoteLevel::Problem } else { NoteLevel::Info };
-        let mut notes = vec![ClusterNote::new(TOPIC, level, &[], text)];
+        let is_unprotected = backup.needs_operator || *lag_ms > BACKUP_LAG_MS_MAX;
+        let level = if is_unprotected { NoteLevel::Problem } else { NoteLevel::Info };
+        let is_unchecked = uploader.is_none() || backup.error.is_some() || *index == 0 || has_all && is_pending;
+        let mut notes = vec![ClusterNote::new(TOPIC, level, &[], text).unchecked_if(is_unchecked)];
+        notes.extend(backup.unchecked_base.map(|base| {
+            let text = format!("the newest base, at entry {base}, was not compared with another replica");
+            ClusterNote::new(TOPIC, NoteLevel::Warning, &[], text)
+        }));
         notes.extend(self.reports().filter_map(|(node, report)| {
             let text = format!("node {node}: {}", report.backup.as_ref()?.error.as_ref()?);
             Some(ClusterNote::new(TOPIC, NoteLevel::Warning, &[node], text))
@@ -271,7 +290,7 @@ mod tests {
     fn damage_is_a_problem_and_a_repair_is_a_warning_for_a_day() {
         let found = notes(|node, report| {
             let damage = (node == 3).then(|| "log/1.seg is damaged".to_owned());
-            report.scrub = Some(ScrubReport { at_ms: NOW_MS, bytes: 1, damage });
+            report.scrub = Some(ScrubReport { at_ms: NOW_MS, bytes: 1, damage, skipped: None });
             let at_ms = NOW_MS - node * 10 * 3_600_000;
             report.repairs = vec![RepairReport { at_ms, method: "snapshot".into(), reason: "why".into() }];
         });

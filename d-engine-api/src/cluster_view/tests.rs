@@ -244,3 +244,31 @@ fn a_leader_that_lags_or_has_stalled_makes_writes_unavailable() {
         assert!(view.summary().unwrap_err().contains("until it recovers or hands over"));
     }
 }
+
+#[test]
+fn voters_that_wait_for_their_stores_have_not_lost_their_data() {
+    let lost = |kind| {
+        let mut answers = [answer("h1:1", 1, 7), answer("h2:1", 2, 0), answer("h3:1", 3, 0)];
+        for report in answers[1..].iter_mut().flat_map(|answer| &mut answer.report) {
+            report.status.incarnation = 0;
+            report.failure_kind = Some(kind);
+        }
+        ClusterView::of(&answers).lost_majority()
+    };
+    assert_eq!(lost(crate::FailureKind::Backend), None);
+    assert_eq!(lost(crate::FailureKind::Damaged), Some(vec![2, 3]));
+}
+
+#[tokio::test]
+async fn verify_does_not_return_a_verdict_that_predates_its_request() {
+    let polls = std::sync::atomic::AtomicU64::new(0);
+    let observer = ClusterObserver::new(["h1:1"], move |_, address| {
+        let mut report = led().into_iter().find(|answer| answer.address == address).unwrap().report.unwrap();
+        let is_finished = polls.fetch_add(1, std::sync::atomic::Ordering::Relaxed) > 9;
+        // Node 3 was restored from a newer copy than the others.
+        let index = if report.status.node == 3 { Some(900) } else { is_finished.then_some(11) };
+        report.check = index.map(|index| crate::CheckReport { index, ..Default::default() });
+        Box::pin(async { Ok(report) })
+    });
+    assert_eq!(observer.verify(|_| async { Ok(crate::Operated::new(10)) }).await.unwrap().index, 11);
+}

@@ -22,11 +22,18 @@ impl ClusterObserver {
         F: Future<Output = Result<Operated>>,
     {
         let (mut after, mut requested_in, mut pause) = (None, None, PAUSE_MIN);
+        // After a rollback, a member can know an old verdict with a higher index than the new one.
+        let mut earlier = Vec::new();
         loop {
             let view = self.look(PATIENCE).await;
-            let reports = || view.nodes.iter().filter_map(|node| Some((&node.address, node.report.as_ref().ok()?)));
+            let members = || view.nodes.iter().filter(|node| node.counts);
+            let reports = || members().filter_map(|node| Some((&node.address, node.report.as_ref().ok()?)));
             let checks = reports().filter_map(|(_, report)| report.check.as_ref());
-            let new = checks.filter(|check| after.is_some_and(|after| check.index > after));
+            if after.is_none() {
+                earlier.extend(checks.clone().cloned());
+            }
+            let new =
+                checks.filter(|check| !earlier.contains(*check) && after.is_some_and(|after| check.index > after));
             if let Some(check) = new.min_by_key(|check| check.index) {
                 return Ok(check.clone());
             }

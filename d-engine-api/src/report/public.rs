@@ -18,6 +18,7 @@ impl NodeReport {
         self.status = self.status.into_public(self.failure_kind.unwrap_or(FailureKind::Other));
         replace(self.digest.as_mut().and_then(|digest| digest.error.as_mut()), "the state could not be checked");
         replace(self.scrub.as_mut().and_then(|scrub| scrub.damage.as_mut()), "the scrub found damaged data");
+        replace(self.scrub.as_mut().and_then(|scrub| scrub.skipped.as_mut()), "a store was not read");
         replace(self.backup.as_mut().and_then(|backup| backup.error.as_mut()), "the backup is failing");
         replace(self.snapshot_shortage.as_mut(), "there is no room for a snapshot");
         for repair in &mut self.repairs {

@@ -15,6 +15,10 @@ pub(crate) struct Maintenance {
     pub(crate) check: Option<CheckReport>,
     pub(crate) scrub: Option<ScrubReport>,
     pub(crate) backup: Option<BackupReport>,
+    /// When the last scrub finished that had skipped nothing, or 0.
+    pub(crate) scrubbed_at_ms: u64,
+    /// Damage that was found since the last scrub. It is kept apart, so that its end does not look like a clean scrub.
+    damage: Option<String>,
     /// When a running digest counts as stalled, unless it makes progress before.
     digest_deadline: Option<Instant>,
 }
@@ -35,6 +39,9 @@ impl View {
         {
             digest.is_running = false;
             digest.error = Some("reading the state has stalled; check the volume".to_owned());
+        }
+        if let Some(damage) = maintenance.damage.take() {
+            maintenance.scrub.get_or_insert_default().damage = Some(damage);
         }
         if let Some(backup) = &mut maintenance.backup {
             backup.lag_ms = backup.pending_since_ms.map_or(0, |since| unix_time_ms().saturating_sub(since));
@@ -65,9 +72,8 @@ impl View {
 
     /// Sets the unrepaired damage that the node reports, between two scrubs.
     pub(crate) fn note_damage(&self, damage: Option<String>) {
-        let mut scrub = lock(&self.maintenance).scrub.clone().unwrap_or_default();
-        (scrub.at_ms, scrub.damage) = (unix_time_ms(), damage);
-        self.note_scrub(scrub);
+        self.announce_damage(damage.as_ref());
+        lock(&self.maintenance).damage = damage;
     }
 
     /// Records a finished check, and an event if it raises or clears an alarm.
@@ -83,9 +89,18 @@ impl View {
 
     /// Records a scrub, and an event if it found new damage.
     pub(crate) fn note_scrub(&self, scrub: ScrubReport) {
-        let damage = scrub.damage.clone();
-        let before = lock(&self.maintenance).scrub.replace(scrub).and_then(|before| before.damage);
-        if damage.is_some() && damage != before {
+        self.announce_damage(scrub.damage.as_ref());
+        let mut maintenance = lock(&self.maintenance);
+        if scrub.skipped.is_none() {
+            maintenance.scrubbed_at_ms = scrub.at_ms;
+        }
+        maintenance.damage = None;
+        maintenance.scrub = Some(scrub);
+    }
+
+    fn announce_damage(&self, damage: Option<&String>) {
+        let before = self.maintenance().scrub.and_then(|before| before.damage);
+        if damage.is_some() && damage != before.as_ref() {
             self.events.note(format!("node {} found damaged data", self.node()));
         }
     }

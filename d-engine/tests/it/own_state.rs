@@ -203,3 +203,14 @@ async fn a_shutdown_cancels_a_view() {
     assert!(snapshot.is_err());
     assert_eq!(newest(&dir.path().join("snapshots")), None);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scrub_does_not_vouch_for_a_database_that_the_state_machine_has_not_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = NodeConfig::for_dir(dir.path());
+    config.repair.scrub_interval_ms = 10;
+    let node = ready(with_tables(Node::builder(config), &durable())).await;
+    node.propose("a").await.unwrap();
+    let skipped = || node.report().scrub.and_then(|scrub| scrub.skipped).unwrap_or_default();
+    until("the scrub says so", || skipped().contains("StateMachine::scrub")).await;
+}

@@ -11,6 +11,7 @@ use d_engine::mem::MemKvStore;
 use d_engine::state_machine::Result;
 use d_engine::storage::{Error, HardState, MetaStore, StorageEngine as _};
 use d_engine::{KvStateMachine, LocalRouter, Node, NodeBuilder, NodeConfig, StartupError};
+use d_engine_api::{ClusterView, NodeAnswer};
 
 use crate::support::faulty::{Fault, FaultyEngine, Step};
 use crate::support::hooked::{HookedStore, StoreHooks};
@@ -57,6 +58,8 @@ struct Disk {
     scrubs: Failures,
     /// Scrubs miss the failures of `scans`.
     is_cached: AtomicBool,
+    /// Scrubs fail for another reason than damage.
+    is_offline: AtomicBool,
     /// The state of the node's current run.
     state: Mutex<MemKvStore>,
 }
@@ -82,6 +85,9 @@ impl StoreHooks for Arc<Disk> {
     }
 
     fn scrub(&self) -> Option<Result<()>> {
+        if self.is_offline.load(SeqCst) {
+            return Some(Err(Error::backend("the volume is offline")));
+        }
         Some(self.scrubs.read().and_then(|()| if self.is_cached.load(SeqCst) { Ok(()) } else { self.scans.read() }))
     }
 }
@@ -383,4 +389,33 @@ async fn a_state_that_one_check_cannot_read_is_checked_again() {
     until("the node has requested another check", is_checked).await;
     assert_untouched(&nodes[2]);
     shut_down(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scrub_that_cannot_read_a_store_says_so_until_it_can() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = Arc::<Disk>::default();
+    let node = ready(on_disk(NodeConfig::new(1, dir.path()), 10, &disk)).await;
+    for (is_offline, expected) in [(true, "node 1 was not checked completely"), (false, "no damage was found")] {
+        disk.is_offline.store(is_offline, SeqCst);
+        two_more_scrubs(&node).await;
+        let mut notes = ClusterView::of(&[NodeAnswer::new("", Ok(node.report()))]).notes();
+        notes.retain(|note| note.topic == "scrub");
+        assert!(matches!(&notes[..], [note] if note.text.starts_with(expected)), "{notes:?}");
+        assert_untouched(&node);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_that_passes_between_two_checks_is_not_reported_as_a_clean_scrub() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = Arc::<Disk>::default();
+    let node = ready(on_disk(NodeConfig::new(1, dir.path()), 0, &disk)).await;
+    node.put("key", "value").await.unwrap();
+    disk.scans.set(LASTING);
+    node.verify().await.unwrap();
+    until("the damage is reported", || !damage_of(&node).is_empty()).await;
+    disk.scans.set(0);
+    until("the damage has passed", || damage_of(&node).is_empty()).await;
+    assert_eq!(node.report().scrub, None);
 }

@@ -65,13 +65,13 @@ pub(super) fn duplicate_from_wire(duplicate: v1::DuplicateReport) -> DuplicateRe
 }
 
 pub(super) fn scrub_to_wire(scrub: ScrubReport) -> v1::ScrubReport {
-    let ScrubReport { at_ms, bytes, damage, .. } = scrub;
-    v1::ScrubReport { at_ms, bytes, damage }
+    let ScrubReport { at_ms, bytes, damage, skipped, .. } = scrub;
+    v1::ScrubReport { at_ms, bytes, damage, skipped }
 }
 
 pub(super) fn scrub_from_wire(scrub: v1::ScrubReport) -> ScrubReport {
-    let v1::ScrubReport { at_ms, bytes, damage } = scrub;
-    filled!(ScrubReport { at_ms, bytes, damage })
+    let v1::ScrubReport { at_ms, bytes, damage, skipped } = scrub;
+    filled!(ScrubReport { at_ms, bytes, damage, skipped })
 }
 
 pub(super) fn repair_to_wire(repair: RepairReport) -> v1::RepairReport {
@@ -85,13 +85,41 @@ pub(super) fn repair_from_wire(repair: v1::RepairReport) -> RepairReport {
 }
 
 pub(super) fn backup_to_wire(backup: BackupReport) -> v1::BackupReport {
-    let BackupReport { url, index, uploaded_at_ms, pending_since_ms, lag_ms, error, .. } = backup;
-    v1::BackupReport { url, index, uploaded_at_ms, pending_since_ms, lag_ms, error }
+    let BackupReport {
+        url,
+        index,
+        uploaded_at_ms,
+        pending_since_ms,
+        lag_ms,
+        error,
+        needs_operator,
+        unchecked_base,
+        ..
+    } = backup;
+    v1::BackupReport { url, index, uploaded_at_ms, pending_since_ms, lag_ms, error, needs_operator, unchecked_base }
 }
 
 pub(super) fn backup_from_wire(backup: v1::BackupReport) -> BackupReport {
-    let v1::BackupReport { url, index, uploaded_at_ms, pending_since_ms, lag_ms, error } = backup;
-    filled!(BackupReport { url, index, uploaded_at_ms, pending_since_ms, lag_ms, error })
+    let v1::BackupReport {
+        url,
+        index,
+        uploaded_at_ms,
+        pending_since_ms,
+        lag_ms,
+        error,
+        needs_operator,
+        unchecked_base,
+    } = backup;
+    filled!(BackupReport {
+        url,
+        index,
+        uploaded_at_ms,
+        pending_since_ms,
+        lag_ms,
+        error,
+        needs_operator,
+        unchecked_base
+    })
 }
 
 #[cfg(test)]
@@ -126,9 +154,16 @@ mod tests {
                 origin_index: 4
             })),
             check: Some(filled!(CheckReport { index: 1, verdict: CheckVerdict::Diverged, differing: vec![2] })),
-            scrub: Some(filled!(ScrubReport { at_ms: 4, bytes: 5, damage: text() })),
+            scrub: Some(filled!(ScrubReport { at_ms: 4, bytes: 5, damage: text(), skipped: text() })),
             repairs: vec![filled!(RepairReport { at_ms: 6, method: "rejoin".into(), reason: "empty".into() })],
-            backup: Some(filled!(BackupReport { url: "s3://b".into(), index: 7, lag_ms: 8, error: text() })),
+            backup: Some(filled!(BackupReport {
+                url: "s3://b".into(),
+                index: 7,
+                lag_ms: 8,
+                needs_operator: true,
+                unchecked_base: Some(6),
+                error: text()
+            })),
         });
         for report in [full, NodeReport::default()] {
             let wire = report_to_wire(report.clone()).encode_to_vec();

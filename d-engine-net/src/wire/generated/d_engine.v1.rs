@@ -3634,6 +3634,9 @@ pub struct ScrubReport {
     /// Damage that has not been repaired yet.
     #[prost(string, optional, tag = "3")]
     pub damage: ::core::option::Option<::prost::alloc::string::String>,
+    /// Why some of the data was not checked.
+    #[prost(string, optional, tag = "4")]
+    pub skipped: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RepairReport {
@@ -3664,6 +3667,12 @@ pub struct BackupReport {
     /// Why the last attempt failed; absent after a success.
     #[prost(string, optional, tag = "6")]
     pub error: ::core::option::Option<::prost::alloc::string::String>,
+    /// The error stops all uploads until an operator changes the configuration.
+    #[prost(bool, tag = "7")]
+    pub needs_operator: bool,
+    /// The index of the newest base, if no consistency check could confirm it.
+    #[prost(uint64, optional, tag = "8")]
+    pub unchecked_base: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppReport {

@@ -18,7 +18,7 @@ static VERDICT: Metric =
     Metric::count("d_engine_check_verdict", "1 for the verdict of the last consistency check, and 0 for the others");
 static SCRUB_TIME: Metric = Metric::seconds(
     "d_engine_scrub_timestamp_seconds",
-    "time of the node's last scrub, in seconds since the Unix epoch, or 0 if none has finished since it started",
+    "time of the node's last complete scrub, in seconds since the Unix epoch, or 0 if none has finished since it started",
 );
 static DAMAGE: Metric =
     Metric::count("d_engine_scrub_damage_found", "1 if a scrub found damage that is not repaired yet, otherwise 0");
@@ -46,13 +46,13 @@ impl NodeCore {
     }
 
     pub(crate) fn report_maintenance(&self, reporter: &mut Reporter) {
-        let Maintenance { check, scrub, backup, .. } = self.view.maintenance();
+        let Maintenance { check, scrub, scrubbed_at_ms, backup, .. } = self.view.maintenance();
         let journal = self.events.journal();
         let seconds = |ms: u64| ms as f64 / 1e3;
         let flag = |is_set: bool| f64::from(u8::from(is_set));
         for (metric, value) in [
             (&CHECK_TIME, check.as_ref().map_or(0.0, |check| seconds(check.at_ms))),
-            (&SCRUB_TIME, scrub.as_ref().map_or(0.0, |scrub| seconds(scrub.at_ms))),
+            (&SCRUB_TIME, seconds(scrubbed_at_ms)),
             (&DAMAGE, flag(scrub.is_some_and(|scrub| scrub.damage.is_some()))),
             (&REPAIR_TIME, journal.repairs().last().map_or(0.0, |repair| repair.at_s as f64)),
             (&BACKUP_FAILING, flag(backup.as_ref().is_some_and(|backup| backup.error.is_some()))),

@@ -33,6 +33,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How many purges one scrub attempts. The last ones cover all applied entries.
 const PURGES_MAX: usize = 3;
+const STATE_UNREAD: &str = "the state machine reported no reads of its database; implement StateMachine::scrub";
 
 /// What a scrub reads, in addition to the snapshots.
 pub(crate) struct Scrubbed {
@@ -54,7 +55,7 @@ pub(crate) fn start_scrubs(core: &Arc<NodeCore>, stores: Scrubbed) -> Option<Joi
         runtime: Handle::current(),
         pause: interval.min(PAUSE_MAX),
         has_paused: false,
-        has_skipped: false,
+        skipped: None,
         bytes: 0,
         paced: Instant::now(),
     };
@@ -69,8 +70,8 @@ struct Scrub {
     pause: Duration,
     /// The current store has read its damaged data again after a pause.
     has_paused: bool,
-    /// The current scrub could not read a store, for another reason than damage.
-    has_skipped: bool,
+    /// Why the current scrub could not read a store, if the reason is not damage.
+    skipped: Option<String>,
     /// Read by the current scrub.
     bytes: u64,
     /// The time at which the rate limit allows the next read.
@@ -88,32 +89,38 @@ impl Scrub {
         self.sleep(first.mul_f64(phase))?;
         let (mut delay, mut retry) = (interval.mul_f64(1.0 - phase), self.pause);
         loop {
-            if self.run(stores)? {
+            let is_undamaged = self.run(stores)?;
+            if is_undamaged && self.skipped.is_none() {
                 retry = self.pause;
                 self.sleep(std::mem::replace(&mut delay, interval))?;
             } else {
-                // The damage may pass, or the node may become free to stop.
+                // The fault may pass, or the node may become free to stop.
                 self.sleep(retry)?;
-                retry = (retry * 2).min(RETRY_MAX).min(interval);
+                retry = (retry * 2).min(if is_undamaged { interval } else { interval.min(RETRY_MAX) });
             }
         }
     }
 
     /// Scrubs everything once, and returns whether no damage is left. Fails only if the node has stopped.
     fn run(&mut self, Scrubbed { log, meta, machine, is_machine_given }: &Scrubbed) -> Result<bool> {
-        (self.bytes, self.paced, self.has_skipped) = (0, Instant::now(), false);
+        self.bytes = 0;
+        self.paced = Instant::now();
+        self.skipped = None;
         // The snapshots come first, because the other repairs rely on them.
         let snapshots = self.scrub_snapshots(&**log)?;
         let hard_state = self.scrub_hard_state(meta)?;
         let entries = self.scrub_log(&**log, &**machine)?;
+        let has_own_database =
+            machine.has_durable_state() && machine.key_value_counts().is_none() && machine.last_applied().index > 0;
+        let bytes_before = self.bytes;
         let state = self.read(|scrub| machine.scrub(scrub))?.map(|error| (Damage::State, error));
 
         let node = Arc::clone(&self.node);
-        if state.is_some() || !self.has_skipped {
+        if state.is_some() || self.skipped.is_none() {
             node.snapshots.note_damaged_state(state.is_some());
         }
         if state.is_none()
-            && !self.has_skipped
+            && self.skipped.is_none()
             && node.view.unreadable_state().is_none()
             && let Err(error) = node.events.journal().cancel_rebuild()
         {
@@ -124,9 +131,11 @@ impl Scrub {
         report.damage = match hard_state.or(entries).or(state) {
             Some((damage, error)) => Some(format!("{error}. {}", self.repair(damage, &error, has_material)?)),
             // A store that refuses all calls after finding damage is not repaired by that.
-            None if self.has_skipped => snapshots.or_else(|| node.view.maintenance().scrub?.damage),
+            None if self.skipped.is_some() => snapshots.or_else(|| node.view.maintenance().scrub?.damage),
             None => snapshots,
         };
+        let is_state_unread = has_own_database && self.bytes == bytes_before && report.damage.is_none();
+        report.skipped = self.skipped.clone().or_else(|| is_state_unread.then(|| STATE_UNREAD.to_owned()));
         (report.at_ms, report.bytes) = (unix_time_ms(), self.bytes);
         match &report.damage {
             Some(damage) => tracing::error!(node = node.id(), damage, "the scrub left damage unrepaired"),
@@ -148,7 +157,7 @@ impl Scrub {
         // A node without peers can rebuild only its state. With any other damage, it might not start again.
         let rebuild = match damage == Damage::State && has_material {
             false => Rebuild::Impossible,
-            true if self.has_skipped => Rebuild::Unverified,
+            true if self.skipped.is_some() => Rebuild::Unverified,
             true => Rebuild::Verified,
         };
         match (node.config.repair.automatic, has_peers) {
@@ -253,7 +262,7 @@ impl Scrub {
             }
             Err(error) => {
                 tracing::warn!(node, %error, "the scrub skipped a store that it could not read");
-                self.has_skipped = true;
+                self.skipped.get_or_insert_with(|| error.to_string());
                 Ok(None)
             }
         }
