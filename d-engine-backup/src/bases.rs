@@ -3,11 +3,10 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use d_engine::ClientError;
-use d_engine::cluster::CheckVerdict;
 use d_engine::recovery::SnapshotSource;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::base_check::Checked;
 use crate::chain::Chain;
 use crate::member::{Job, Member, SLOW, TICK};
 use crate::name::{Kind, Object};
@@ -88,10 +87,10 @@ impl Member<'_> {
             if is_forced || stored > current && (is_outgrown || self.age(&base) >= self.options.base_interval) {
                 let (object, source) = self.snapshot(me.cluster).await?;
                 if is_forced || object.last > base.last {
-                    self.check_state().await?;
+                    let checked = self.check_state().await?;
                     // A base that is ahead of the log would look like the end of a gap.
                     self.uploaded_up_to(object.last).await;
-                    self.put_base(object, source).await?;
+                    self.put_base(object, source, checked).await?;
                     if is_requested {
                         served.clone_from(&requests);
                         // A rival that is still running announces itself again.
@@ -127,26 +126,12 @@ impl Member<'_> {
         }
         let oldest = chain.bases.first().map_or(0, |base| base.last);
         state.bases.retain(|(index, _), _| *index >= oldest);
+        state.unchecked_bases.retain(|(index, _)| *index >= oldest);
     }
 
     fn age(&self, base: &Object) -> Duration {
         let seen = self.state().bases.get(&(base.last, base.time_ms)).copied();
         seen.map_or(Duration::ZERO, |(seen, age)| age.saturating_add(seen.elapsed()))
-    }
-
-    /// Fails if this node's state may be wrong. A base of it would spoil every later point, which the log alone restores correctly.
-    async fn check_state(&self) -> Result<(), BackupError> {
-        if self.node.status().members.len() < 2 || self.node.config().repair.check_interval_ms == 0 {
-            return Ok(());
-        }
-        let check = self.node.verify().await?;
-        let is_outvoted = check.verdict == CheckVerdict::Diverged && check.differing.contains(&self.node.id());
-        if is_outvoted || check.verdict == CheckVerdict::NoMajority {
-            return Err(
-                ClientError::unavailable(format!("no base is taken of a state that may be wrong: {check}")).into()
-            );
-        }
-        Ok(())
     }
 
     /// Takes the snapshot for a base. Even if uploads keep failing, this takes at most a fifth of the time.
@@ -163,9 +148,26 @@ impl Member<'_> {
         Ok((Object::new(Kind::Base, cluster, index..=index, self.now().latest_ms.max(replaced + 1)), source))
     }
 
-    pub(crate) async fn put_base(&self, object: Object, source: Box<dyn SnapshotSource>) -> Result<(), BackupError> {
+    pub(crate) async fn put_base(
+        &self,
+        object: Object,
+        source: Box<dyn SnapshotSource>,
+        checked: Checked,
+    ) -> Result<(), BackupError> {
         let _only_upload = self.base_upload.lock().await;
         self.bucket.remove_partial_uploads(object.cluster, Kind::Base).await;
+        let node = self.node.id();
+        match checked {
+            Checked::Confirmed => {}
+            Checked::OnlyCopy => tracing::info!(node, "uploading a base; there is no other replica to compare it with"),
+            Checked::Impossible(why) => {
+                tracing::warn!(node, "uploading a base that was not compared with another replica: {why}");
+                // The record comes first, so that the base is never seen without it.
+                let record = Record::unchecked(&object);
+                self.bucket.put_record(record).await?;
+                self.state().unchecked_bases.insert(record.base());
+            }
+        }
         let started = Instant::now();
         let object = self.bucket.put_base(object, source).await?;
         let mut state = self.state();

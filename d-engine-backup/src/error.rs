@@ -187,6 +187,19 @@ pub enum BackupError {
 }
 
 impl BackupError {
+    /// Whether an upload cannot succeed with the current configuration.
+    pub(crate) fn needs_operator(&self) -> bool {
+        matches!(
+            self,
+            Self::OtherCluster { .. }
+                | Self::OtherHistory { .. }
+                | Self::OtherRestore { .. }
+                | Self::OtherWriter { .. }
+                | Self::Forked { .. }
+                | Self::WrongKey { .. }
+        )
+    }
+
     /// Whether the stored objects are at fault, rather than the connection, the key or this machine.
     pub(crate) fn is_damage(&self) -> bool {
         matches!(self, Self::Damaged { .. } | Self::Missing { .. })

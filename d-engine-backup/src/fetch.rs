@@ -46,7 +46,7 @@ pub struct Fetched {
     pub unencrypted_objects: u64,
     /// Damaged objects that were not needed, because others hold the same data.
     pub skipped: Vec<String>,
-    /// Signs that a second cluster has used the location, so that the state may not be that of the cluster you want.
+    /// Reasons to doubt the state: a second cluster has used the location, or the base was not compared with another replica.
     pub warnings: Vec<String>,
 }
 
@@ -84,7 +84,7 @@ impl Backup {
             Some(fork) if !matches!(to, Point::Index(_)) => return Err(fork),
             fork => fork.map(|fork| fork.to_string()),
         };
-        let warnings = warning.into_iter().chain(timeline.reading.rival(&chain)).collect();
+        let mut warnings: Vec<_> = warning.into_iter().chain(timeline.reading.rival(&chain)).collect();
         let reading = Reading::new(self, progress);
         let dir = out.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let mut bases = chain.bases_in(&stretch);
@@ -98,6 +98,7 @@ impl Backup {
                 archive => break (base, archive?, logs),
             }
         };
+        warnings.extend(chain.records.doubt_about(&base));
         let head = reading.replay(archive, logs, index, open, out).await?;
         let notes = reading.notes();
         let (unencrypted_objects, skipped) = (notes.unencrypted.len() as u64, notes.damage.clone());

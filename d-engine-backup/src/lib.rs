@@ -16,6 +16,7 @@
 //! [`Backup::fetch`] turns any retained point into an archive for [`d_engine::recovery::restore`].
 
 mod audit;
+mod base_check;
 mod bases;
 mod bucket;
 mod chain;

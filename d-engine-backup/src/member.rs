@@ -99,6 +99,8 @@ pub(crate) struct State {
 
     /// By index and time: when this process first saw each base, and its age then.
     pub(crate) bases: BTreeMap<(u64, u64), (Instant, Duration)>,
+    /// The bases that no consistency check could confirm, by index and time.
+    pub(crate) unchecked_bases: BTreeSet<(u64, u64)>,
     /// Whether the newest base is lost or damaged.
     pub(crate) needs_base: bool,
     pub(crate) base_requests: Vec<Record>,
@@ -118,7 +120,7 @@ pub(crate) struct State {
     clock: Clock,
     marks: Marks,
     /// The last error of each job, and when one was last logged.
-    errors: BTreeMap<Job, (String, Instant)>,
+    errors: BTreeMap<Job, (BackupError, Instant)>,
 }
 
 impl State {
@@ -206,7 +208,11 @@ impl Member<'_> {
         // Until the audit, the backup is not up to date, but its lag does not grow either.
         let lag = state.marks.lag().or((is_leader && !state.is_audited()).then_some(Duration::ZERO));
         report.pending_since_ms = lag.map(|lag| to_ms(SystemTime::now() - lag));
-        report.error = self.bucket.hang().or_else(|| state.errors.values().next().map(|(error, _)| error.clone()));
+        report.error = self.bucket.hang().or_else(|| state.errors.values().next().map(|(error, _)| error.to_string()));
+        report.needs_operator = state.errors.get(&Job::Log).is_some_and(|(error, _)| error.needs_operator());
+        let newest_base = state.bases.keys().next_back().filter(|_| is_leader);
+        report.unchecked_base =
+            newest_base.filter(|base| state.unchecked_bases.contains(base)).map(|(index, _)| *index);
         drop(state);
         self.node.report_backup(report);
     }
@@ -236,14 +242,15 @@ impl Member<'_> {
             (Ok(()), Some(_)) if errors.is_empty() => tracing::info!(node, "the backup works again"),
             (Ok(()) | Err(BackupError::Node(ClientError::ShuttingDown)), _) => {}
             (Err(error), Some((_, logged))) if logged.elapsed() < LOG_AGAIN => {
-                errors.insert(job, (error.to_string(), logged));
+                errors.insert(job, (error, logged));
             }
             (Err(error), _) => {
                 match job {
                     Job::Rivals => tracing::warn!(node, "{error}"),
+                    Job::Log if error.needs_operator() => tracing::error!(node, "the backup has stopped: {error}"),
                     _ => tracing::error!(node, "the backup failed and will be retried: {error}"),
                 }
-                errors.insert(job, (error.to_string(), Instant::now()));
+                errors.insert(job, (error, Instant::now()));
             }
         }
     }

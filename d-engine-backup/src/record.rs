@@ -7,6 +7,8 @@
 use object_store::ObjectMeta;
 use object_store::path::Path;
 
+use crate::name::Object;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fact {
     /// This leader uploads, and found the backup complete up to the index.
@@ -25,9 +27,11 @@ pub(crate) enum Fact {
     Expired,
     /// An operator wants a new base.
     Base,
+    /// No consistency check could confirm the base at the index. The ID is the time of that base.
+    Unchecked,
 }
 
-const FACTS: [(Fact, &str); 8] = [
+const FACTS: [(Fact, &str); 9] = [
     (Fact::Writes, "writes"),
     (Fact::Stopped, "stopped"),
     (Fact::Asks, "asks"),
@@ -36,6 +40,7 @@ const FACTS: [(Fact, &str); 8] = [
     (Fact::Fork, "fork"),
     (Fact::Expired, "expired"),
     (Fact::Base, "base"),
+    (Fact::Unchecked, "unchecked"),
 ];
 
 /// One leader, for the length of its term.
@@ -64,6 +69,15 @@ impl Writer {
 }
 
 impl Record {
+    pub(crate) fn unchecked(base: &Object) -> Self {
+        Writer { cluster: base.cluster, term: 0, node: 0, id: base.time_ms }.record(Fact::Unchecked, base.last)
+    }
+
+    /// The index and time of the base that a [`Fact::Unchecked`] is about.
+    pub(crate) fn base(&self) -> (u64, u64) {
+        (self.index, self.writer.id)
+    }
+
     pub(crate) fn directory(cluster: u128) -> Path {
         Path::from(format!("{cluster:032x}/writer"))
     }
@@ -115,6 +129,12 @@ impl Records {
     /// Returns an entry that the backup is known to have reached.
     pub(crate) fn reached(&self) -> u64 {
         self.of([Fact::Writes, Fact::Stopped]).map(|record| record.index).fold(0, u64::max)
+    }
+
+    /// Returns a warning if no consistency check could confirm `base`.
+    pub(crate) fn doubt_about(&self, base: &Object) -> Option<String> {
+        let is_unchecked = self.of([Fact::Unchecked]).any(|record| record.base() == (base.last, base.time_ms));
+        is_unchecked.then(|| format!("the base at entry {} was not compared with another replica", base.last))
     }
 
     pub(crate) fn expired_before(&self) -> u64 {

@@ -33,7 +33,9 @@ impl Member<'_> {
         }
         self.bucket.delete(logs.iter().map(Object::path).collect()).await?;
         self.bucket
-            .discard(chain.records.of([Fact::Expired]).filter(|record| record.index < kept.last).collect())
+            .discard(
+                chain.records.of([Fact::Expired, Fact::Unchecked]).filter(|record| record.index < kept.last).collect(),
+            )
             .await;
         Ok(())
     }

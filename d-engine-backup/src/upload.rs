@@ -124,7 +124,8 @@ impl Member<'_> {
         let (object, source) = self.snapshot(cluster).await?;
         let own_entry = self.stream(object.last)?.next(1).await;
         stream.release(object.last);
-        self.put_base(object, source).await?;
+        let checked = self.check_state().await?;
+        self.put_base(object, source, checked).await?;
         // A restore does not need the base's last entry, but `check_end` has nothing else to compare until the next write.
         if let Ok(Some(entries)) = own_entry {
             let mut builder = Builder::after(object.last.saturating_sub(1));

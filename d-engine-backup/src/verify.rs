@@ -32,6 +32,8 @@ pub struct Verified {
     pub problems: Vec<String>,
     /// The entries within the range of the backup that cannot be restored because of these problems.
     pub unrestorable: Vec<RangeInclusive<u64>>,
+    /// One sentence for each base that could not be compared with another replica when it was taken, or with the replay now.
+    pub unchecked: Vec<String>,
 }
 
 impl Backup {
@@ -65,6 +67,7 @@ impl Backup {
             let bases = chain.bases_in(stretch);
             let mut replayed = None;
             for (at, base) in bases.iter().enumerate() {
+                check.verified.unchecked.extend(chain.records.doubt_about(base));
                 let to = bases.get(at + 1).map_or(stretch.last_index, |next| next.last);
                 replayed = check.base_and_log(base, replayed, chain.logs_between(base.last, to), to).await?;
             }
@@ -143,6 +146,10 @@ impl<F: Fn(&Path) -> Result<NodeStores, Error> + Clone + Send + Sync + 'static> 
             }
             drop(replayed);
             self.verified.compared += u64::from(is_equal == Some(true));
+            if is_equal.is_none() {
+                let why = "was not compared with the replay, because the state machine offers no digest";
+                self.verified.unchecked.push(format!("the base at entry {} {why}", base.last));
+            }
             if is_equal == Some(false) {
                 let why = "its state differs from a replay of the log since the previous base; the state machine is not \
                            deterministic, or the state of the node that uploaded one of these bases was damaged";

@@ -74,6 +74,7 @@ impl Member<'_> {
         };
         self.bucket.discard(records.0.iter().copied().filter(is_stale).collect()).await;
         let mut state = self.state();
+        state.unchecked_bases.extend(records.of([Fact::Unchecked]).map(|record| record.base()));
         state.silent_writer = None;
         (state.own_record, state.polled) = (records.find(me, Fact::Writes), Some(Instant::now()));
         Ok(true)

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod base_checks;
 mod common;
 mod damage;
 mod faulty;

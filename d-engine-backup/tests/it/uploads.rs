@@ -59,6 +59,7 @@ async fn a_time_is_found_inside_one_object_although_the_upload_came_later() {
     eventually("a mark", async || report(&setup.node).pending_since_ms.is_some()).await;
     let time = SystemTime::now() + Duration::from_millis(1);
     wait_for_error(&setup.node, "injected fault").await;
+    assert!(!report(&setup.node).needs_operator);
     tokio::time::sleep(Duration::from_millis(3)).await;
     let last = setup.propose("c").await;
     setup.store.set(Fault::None);
@@ -188,6 +189,7 @@ async fn another_cluster_uploads_nothing_even_if_it_has_the_same_id() {
     let names = setup.store.names("/").await;
     let task = spawn(&setup.backup, &first);
     wait_for_error(&first, &format!("another cluster ({:032x})", setup.node.status().cluster)).await;
+    assert!(report(&first).needs_operator);
     assert_eq!(setup.store.names("/").await, names);
     task.abort();
 

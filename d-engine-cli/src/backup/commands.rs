@@ -113,13 +113,20 @@ async fn verify(location: &Location, replay: Replay, work_dir: Option<PathBuf>) 
     let unrestorable: Vec<_> =
         lost.clone().map(|(first, last)| json!({ "first_index": first, "last_index": last })).collect();
     let lost = lost.map(|(first, last)| format!("entries {first} to {last} cannot be restored"));
-    let verdict = problems.is_empty().then(|| "the backup is intact".to_owned());
+    let unchecked = &verified.unchecked;
+    let verdict = if unchecked.is_empty() {
+        "the backup is intact"
+    } else {
+        "no damage was found, but not every base was compared"
+    };
+    let verdict = unchecked.iter().cloned().chain(problems.is_empty().then(|| verdict.to_owned()));
     location.output.print(
         [summary].into_iter().chain(problems.clone()).chain(lost).chain(verdict).collect::<Vec<_>>().join("\n"),
         format_args!("{objects}\t{bytes}\t{entries}\t{compared}\t{}", problems.len()),
         json!({
             "ok": problems.is_empty(), "objects": objects, "bytes": bytes, "entries": entries, "compared": compared,
             "unencrypted_objects": verified.unencrypted_objects, "problems": problems, "unrestorable": unrestorable,
+            "unchecked": unchecked,
         }),
     );
     if problems.is_empty() {
