@@ -1,5 +1,5 @@
 //! `status`: shows the leader, each node's lag and the fault tolerance. It fails if the cluster cannot accept writes, or if a member
-//! cannot return without an operator.
+//! has failed or cannot return without an operator.
 
 use std::time::{Duration, Instant};
 
@@ -47,9 +47,7 @@ pub(crate) async fn status(client: ClientArguments) -> Result<(), Failure> {
             return Err(Failure::new(why).next("d-engine doctor"));
         }
         Err(why) if view.lost_majority().is_some() => return Err(Failure::new(why).next("d-engine recover --help")),
-        Err(why)
-            if view.is_blocked_by_leader() || view.leader().is_some() && view.nodes.iter().all(|node| node.counts) =>
-        {
+        Err(why) if view.is_blocked_by_leader() || view.nodes.iter().all(|node| node.report.is_ok()) => {
             return Err(Failure::new(why).next("d-engine doctor"));
         }
         Err(why) => return Err(Failure::new(why).next("d-engine serve …, for each member that is down")),
@@ -57,12 +55,13 @@ pub(crate) async fn status(client: ClientArguments) -> Result<(), Failure> {
     lasting_problem(&view).map_or(Ok(()), |why| Err(Failure::new(readable(why.as_bytes())).next("d-engine doctor")))
 }
 
-/// Returns a problem with a member's data or identity that waiting will not solve. A member that is down may just be restarting.
-fn lasting_problem(view: &ClusterView) -> Option<String> {
+/// Returns a member's failure, or a problem with its data or identity. A member that is down may just be restarting.
+pub(super) fn lasting_problem(view: &ClusterView) -> Option<String> {
     let mut members = view.nodes.iter().filter(|node| node.kind.is_some()).flat_map(|node| &node.report);
     let stopped = members.find_map(|report| {
         let (status, kind) = (&report.status, report.failure_kind?);
         let is_lasting = match kind {
+            _ if status.has_failed() || report.awaits_storage() => true,
             FailureKind::Damaged | FailureKind::Diverged | FailureKind::NotAdmitted => true,
             // It has started on an empty directory. A node that is still starting has no incarnation.
             FailureKind::Other => status.cluster == 0 && status.incarnation != 0,
@@ -190,5 +189,29 @@ mod tests {
         assert!(why.contains("node 2 at h2:1 belongs to cluster 00000000000000000000000000000008"), "{why}");
         assert_eq!(address, "h2:1");
         assert!(disagreement(&ClusterView::of(&[answer(1, 7)])).is_none());
+    }
+
+    #[test]
+    fn a_member_that_has_failed_or_cannot_open_its_store_is_a_problem_whatever_the_cause() {
+        let problem = |role: &str, incarnation, kind| {
+            let members = vec![MemberStatus { node: 1, ..Default::default() }];
+            let failure = Some("why".to_owned());
+            let mut report = NodeReport::new(NodeStatus {
+                node: 1,
+                cluster: 7,
+                incarnation,
+                role: role.into(),
+                members,
+                failure,
+                ..Default::default()
+            });
+            report.failure_kind = Some(kind);
+            lasting_problem(&ClusterView::of(&[NodeAnswer::new("h1:1", Ok(report))]))
+        };
+        for kind in [FailureKind::Other, FailureKind::Backend, FailureKind::ReadOnly, FailureKind::DiskFull] {
+            assert_eq!(problem("failed", 1, kind).as_deref(), Some("node 1: why"));
+            assert_eq!(problem("unformed", 0, kind).is_some(), kind != FailureKind::Other);
+            assert_eq!(problem("follower", 1, kind), None);
+        }
     }
 }

@@ -9,6 +9,8 @@ use serde::Serialize;
 #[serde(rename_all = "lowercase")]
 pub(super) enum Verdict {
     Ok,
+    /// Nothing wrong was found, but not everything was checked.
+    Unknown,
     /// Nothing fails now; it may later, or with the next failure elsewhere.
     Warning,
     /// Something fails, or is about to.
@@ -19,6 +21,7 @@ impl Verdict {
     fn name(self) -> &'static str {
         match self {
             Self::Ok => "ok",
+            Self::Unknown => "unknown",
             Self::Warning => "warning",
             Self::Problem => "problem",
         }
@@ -48,6 +51,10 @@ impl Finding {
 
     pub(super) fn ok(check: &'static str, found: impl Display) -> Self {
         Self::new(Verdict::Ok, check, found)
+    }
+
+    pub(super) fn unknown(check: &'static str, found: impl Display) -> Self {
+        Self::new(Verdict::Unknown, check, found)
     }
 
     pub(super) fn warning(check: &'static str, found: impl Display) -> Self {

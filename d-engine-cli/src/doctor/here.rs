@@ -25,7 +25,8 @@ pub(super) async fn judge(config: NodeConfig, client: &Client) -> Vec<Finding> {
     let on_disk = config.clone();
     let looking = spawn_blocking(move || machine(&on_disk));
     let (machine, (port, is_running), names) = tokio::join!(looking, port(&config, client), names(&config));
-    let mut findings = machine.unwrap_or_default();
+    let mut findings = machine
+        .unwrap_or_else(|error| vec![Finding::unknown("directory", format!("this machine was not checked: {error}"))]);
     findings.push(port);
     findings.extend(names);
     findings.extend(config.warnings().into_iter().map(|why| Finding::warning("settings", why)));
@@ -46,7 +47,9 @@ fn obstacle(error: &StartupError, config: &NodeConfig, findings: &[Finding], is_
         StartupError::Tls { .. } if has_problem("certificates") => None,
         StartupError::Storage { .. } if has_problem("directory") => None,
         // doctor is also run beside a running node, and without the flags of its `serve`.
-        StartupError::Locked { path } => Some(Finding::ok(CHECK, format!("{path} is in use by a running node"))),
+        StartupError::Locked { path } => {
+            Some(Finding::unknown(CHECK, format!("{path} is in use by a running node, so it was not checked")))
+        }
         StartupError::Listen { .. } if is_running => None,
         StartupError::Directory(StartError::OtherNode { found, .. }) => {
             Some(Finding::warning(CHECK, error).advice(format!("start the node with --id {found}")))

@@ -3,6 +3,7 @@
 mod access;
 mod clocks;
 mod cluster;
+mod coverage;
 mod disk;
 mod evidence;
 mod finding;
@@ -135,7 +136,7 @@ fn judge(evidence: &Evidence) -> Vec<Finding> {
     findings.extend(settings::judge_other_clusters(evidence));
     findings.extend(security::certificates(evidence));
     findings.extend(access::judge(evidence));
-    findings
+    findings.into_iter().map(|finding| coverage::qualify(finding, evidence)).collect()
 }
 
 /// Prints the findings; fails if there is a problem.
@@ -147,15 +148,21 @@ fn report(findings: &[Finding], client: &ClientArguments) -> Result<(), Failure>
     let findings: Vec<Finding> = findings.iter().map(with_endpoints).collect();
     let count = |verdict| findings.iter().filter(|finding| finding.verdict == verdict).count();
     let (problems, warnings) = (count(Verdict::Problem), count(Verdict::Warning));
+    let unknown = count(Verdict::Unknown);
     let rows: Vec<Vec<String>> = match client.output {
         Format::Plain => findings.iter().map(Finding::fields).collect(),
         _ => findings.iter().flat_map(Finding::rows).collect(),
     };
     client.output.print_rows(&["VERDICT", "CHECK", "FINDING"], &rows, || {
-        let worst = findings.iter().map(|finding| finding.verdict).max().unwrap_or(Verdict::Ok);
-        json!({ "verdict": worst, "problems": problems, "warnings": warnings, "findings": findings })
+        // Scripts rely on the three values of the overall verdict.
+let known = findings.iter().map(|finding| finding.verdict).filter(|verdict| *verdict != Verdict::Unknown);
+let worst = known.max().unwrap_or(Verdict::Ok);
+        json!({ "verdict": worst, "problems": problems, "warnings": warnings, "unknown": unknown, "findings": findings })
     });
-    let summary = format!("{}, {}", counted(problems, "problem"), counted(warnings, "warning"));
+    let mut summary = format!("{}, {}", counted(problems, "problem"), counted(warnings, "warning"));
+    if unknown > 0 {
+        summary += &format!(", {}", counted(unknown, "incomplete check"));
+    }
     if problems == 0 {
         if client.output == Format::Table {
             print_error(summary);

@@ -41,6 +41,7 @@ fn healthy() -> Vec<(NodeReport, Result<Told, Untold>)> {
         let mut report = NodeReport::new(status);
         report.listeners = vec![ListenerStatus::new("node", "127.0.0.1:9081")];
         report.shared_settings = vec![("limits.max_txn_ops".to_owned(), "128".to_owned())];
+        report.scrub = Some(Default::default());
         (report, Ok(told))
     };
     (1..=3).map(node).collect()
@@ -62,9 +63,9 @@ fn evidence(nodes: Vec<(NodeReport, Result<Told, Untold>)>, silent: &[(u64, &str
     Evidence { view, nodes: nodes.collect(), committed_before: Some((90, Duration::from_millis(400))) }
 }
 
-/// The findings that are not ok, as verdict, check and what was found.
+/// The warnings and problems, as verdict, check and what was found.
 fn wrong(evidence: &Evidence) -> Vec<(Verdict, &'static str, String)> {
-    let findings = judge(evidence).into_iter().filter(|finding| finding.verdict != Verdict::Ok);
+    let findings = judge(evidence).into_iter().filter(|finding| finding.verdict >= Verdict::Warning);
     findings.map(|finding| (finding.verdict, finding.check, finding.found)).collect()
 }
 
@@ -144,7 +145,18 @@ fn a_healthy_cluster_has_good_findings_only() {
     let checks: Vec<_> = judge(&evidence).iter().map(|finding| finding.check).collect();
     assert_eq!(
         checks,
-        ["members", "connections", "quorum", "replication", "machines", "versions", "snapshots", "settings", "access"]
+        [
+            "members",
+            "connections",
+            "quorum",
+            "replication",
+            "machines",
+            "versions",
+            "snapshots",
+            "scrub",
+            "settings",
+            "access"
+        ]
     );
 }
 
@@ -355,4 +367,54 @@ fn every_certificate_has_days_left() {
     only(&with(3), Verdict::Problem, "certificates", "node 2: its certificate expires in 3 days");
     only(&with(20), Verdict::Warning, "certificates", "expires in");
     assert_eq!(wrong(&with(40)), []);
+}
+
+#[test]
+fn what_was_not_checked_is_not_ok() {
+    let checks = |evidence: Evidence, verdict| -> Vec<_> {
+        judge(&evidence).iter().filter(|finding| finding.verdict == verdict).map(|finding| finding.check).collect()
+    };
+    assert_eq!(checks(evidence(healthy(), &[]), Verdict::Unknown), [""; 0]);
+    assert_eq!(checks(evidence(healthy()[..2].to_vec(), &[(3, "refused")]), Verdict::Ok), [""; 0]);
+
+    let mut nodes = healthy();
+    nodes[1].1 = Err(Untold::Forbidden);
+    nodes[2].0.scrub = None;
+    assert_eq!(checks(evidence(nodes, &[]), Verdict::Unknown), ["connections", "machines", "snapshots", "scrub"]);
+
+    let mut just_started = healthy();
+    for (report, _) in &mut just_started {
+        report.leader_priority = Some(100);
+        report.scrub = None;
+        report.backup = Some(Default::default());
+    }
+    assert_eq!(checks(evidence(just_started, &[]), Verdict::Unknown), ["consistency", "backup", "scrub"]);
+}
+
+#[test]
+fn the_advice_for_a_backup_depends_on_whether_retries_can_help() {
+    let worst = |change: fn(&mut d_engine_net::BackupReport)| {
+        let mut nodes = healthy();
+        nodes.iter_mut().for_each(|(report, _)| change(report.backup.get_or_insert_default()));
+        judge(&evidence(nodes, &[])).into_iter().max_by_key(|finding| finding.verdict).unwrap()
+    };
+    assert!(worst(|backup| backup.error = Some("timed out".into())).advice.unwrap().contains("keeps retrying"));
+    let stopped = worst(|backup| backup.needs_operator = true);
+    assert!(stopped.verdict == Verdict::Problem && stopped.advice.unwrap().contains("retries cannot help"));
+    assert!(worst(|backup| backup.unchecked_base = Some(7)).next.unwrap().starts_with("d-engine backup base"));
+}
+
+#[test]
+fn a_node_that_has_not_started_is_neither_short_of_members_nor_empty() {
+    let unstarted = |kind| {
+        let mut report = NodeReport::new(NodeStatus { node: 3, failure: Some("why".into()), ..NodeStatus::default() });
+        report.failure_kind = Some(kind);
+        (report, Err(Untold::Old))
+    };
+    let alone = judge(&evidence(vec![unstarted(d_engine::cluster::FailureKind::Other)], &[])).remove(0);
+    assert!(alone.advice.unwrap().starts_with("if this lasts"));
+    let mut nodes = healthy();
+    nodes[2] = unstarted(d_engine::cluster::FailureKind::Backend);
+    let waiting = judge(&evidence(nodes, &[])).remove(0);
+    assert_eq!((&*waiting.found, waiting.next), ("node 3 at 10.0.0.3:9081 cannot start: why", None));
 }

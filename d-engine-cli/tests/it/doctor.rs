@@ -39,6 +39,7 @@ fn examine_a_cluster_whose_node_hangs() -> Duration {
     cluster.make_leader(1);
     let endpoints = cluster.addresses.join(",");
     eventually("the third node follows too", || of(&findings(&["--endpoints", &endpoints]).0, "members").0 == "ok");
+    cluster.run(&["verify"]).ok();
     let (found, _) = findings(&["--endpoints", &endpoints]);
     assert_eq!(of(&found, "members"), ("ok", "all 3 members are reachable and active"));
     assert_eq!(
@@ -49,7 +50,10 @@ fn examine_a_cluster_whose_node_hangs() -> Duration {
         quorum"
         )
     );
-    let is_wrong = |finding: &&Value| finding["verdict"] != "ok";
+    // The first scrub comes a minute after the start.
+    let is_wrong = |finding: &&Value| {
+        finding["verdict"] != "ok" && (finding["check"] != "scrub" || finding["verdict"] != "unknown")
+    };
     let wrong = found.iter().filter(is_wrong).filter_map(|finding| finding["check"].as_str());
     // These verdicts depend on the load and the free space of the machine that runs the test.
     let wrong: Vec<&str> = wrong.filter(|check| !["disk syncs", "connections", "free space"].contains(check)).collect();
@@ -117,7 +121,7 @@ fn a_directory_from_which_no_node_can_start_is_a_problem() {
     let node = Server::alone(directory.path());
     let address = node.address.clone();
     let arguments = ["--data", directory.path().to_str().unwrap(), "--set", &listen, "--endpoints", &address];
-    assert_eq!(of(&findings(&arguments).0, "start").0, "ok");
+    assert_eq!(of(&findings(&arguments).0, "start").0, "unknown");
     node.kill();
     std::fs::write(directory.path().join("RESTORING"), "").unwrap();
     let (found, code) = findings(&arguments);

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use console::{Style, truncate_str};
 use d_engine_net::{ClusterLoad, ClusterView, NodeView, NoteLevel};
 
+use crate::cluster::status::lasting_problem;
 use crate::common::text::{readable, table, thousands};
 
 /// Looks that the plots go back, at most.
@@ -61,10 +62,10 @@ fn title(view: &ClusterView) -> String {
 /// What matters most, as the page `/ui` says it, and why it is so.
 fn verdict(view: &ClusterView) -> [String; 2] {
     let ClusterView { voters, voters_taking_part: healthy, .. } = *view;
-    let colour = match view.may_fail() {
-        None => Style::new().red(),
-        Some(_) if healthy < voters => Style::new().yellow(),
-        Some(_) => Style::new().green(),
+    let colour = match urgency(view) {
+        NoteLevel::Problem => Style::new().red(),
+        NoteLevel::Warning => Style::new().yellow(),
+        NoteLevel::Info => Style::new().green(),
     };
     let why = match (view.leader(), view.summary()) {
         (Some(leader), Ok(_)) => {
@@ -74,6 +75,18 @@ fn verdict(view: &ClusterView) -> [String; 2] {
         (_, Ok(why) | Err(why)) => why,
     };
     [colour.bold().apply_to(capitalized(&view.headline())).to_string(), capitalized(&why)]
+}
+
+fn urgency(view: &ClusterView) -> NoteLevel {
+    if view.may_fail().is_none()
+        || view.quota().is_some_and(|quota| quota.is_exceeded())
+        || lasting_problem(view).is_some()
+    {
+        return NoteLevel::Problem;
+    }
+    let lacks_member = view.nodes.iter().any(|node| node.kind.is_some() && !node.takes_part);
+    let of_members = if lacks_member { NoteLevel::Warning } else { NoteLevel::Info };
+    view.notes().iter().map(|note| note.level).fold(of_members, NoteLevel::max)
 }
 
 fn load(load: &ClusterLoad, past: &Past, width: usize) -> Vec<String> {
@@ -268,5 +281,13 @@ NODE  ROLE         BEHIND       FSYNC  ADDRESS
         assert_eq!([0.0, 0.4, 7.0, 42.4, 999.4, 22_381.0].map(rounded), ["0", "0.4", "7", "42", "999", "22,400"]);
         let times = [843, 1_240, 43_000, 12_000_000, 600_000_000, 7_200_000_000, 400_000_000_000].map(duration);
         assert_eq!(times, ["843 µs", "1.2 ms", "43 ms", "12 s", "10 min", "2 h", "4 days"]);
+    }
+
+    #[test]
+    fn damage_turns_the_headline_red_although_writes_succeed() {
+        let mut view = view();
+        assert_eq!(urgency(&view), NoteLevel::Warning);
+        view.nodes[1].report.as_mut().unwrap().scrub.get_or_insert_default().damage = Some("sector 7".into());
+        assert_eq!(urgency(&view), NoteLevel::Problem);
     }
 }

@@ -83,6 +83,22 @@ fn the_page_asks_for_a_token_where_access_control_is_on() {
     assert_eq!(page.value("localStorage.length"), 0, "the token stays in the tab's session");
 }
 
+#[test]
+#[ignore = "needs chromium"]
+fn the_headline_shows_a_failed_learner_and_a_warning() {
+    let server = Server::temporary();
+    let mut page = Browser::start();
+    page.open(&format!("http://{}/ui", server.address));
+    eventually("it shows the cluster", || page.text("#pulse") == "live");
+    for (change, mood) in [
+        ("notes: []", "good"),
+        ("notes: [{ level: 'warning', text: 'node 1 was not checked' }]", "warn"),
+        ("nodes: [{ node: 4, kind: 'learner', role: 'failed' }]", "bad"),
+    ] {
+        assert_eq!(page.value(&format!("verdict({{ ...shown, may_fail: 1, {change} }})[0]")), mood);
+    }
+}
+
 /// Calls of one kind, so many per second, for longer than the pictures take.
 fn load(cluster: &Cluster, work: &str, rate: &str) -> Program {
     let endpoints = cluster.addresses.join(",");

@@ -47,7 +47,7 @@ function isFormed(cluster) {
 
 /** What matters most, and why it is so. @param {Cluster} cluster @returns {[Mood, string, string]} */
 function verdict(cluster) {
-  const { voters, voters_taking_part: healthy, may_fail: spare } = cluster;
+  const spare = cluster.may_fail;
   const headline = capital(cluster.headline);
   if (!isFormed(cluster)) return ["warn", headline, sentence(cluster.summary)];
   if (spare === null) return ["bad", headline, sentence(cluster.summary)];
@@ -56,8 +56,13 @@ function verdict(cluster) {
   if (cluster.quota?.exceeded) return ["bad", headline, `${quota} Writes that add data are rejected until there is room.`];
   const problem = cluster.notes.find((note) => note.level === "problem");
   if (problem) return ["bad", PROBLEMS[problem.topic] ?? headline, `${noteText(problem.text)} The cluster ${cluster.headline}.`];
+  const absent = cluster.nodes.filter((node) => node.kind !== null && !node.takes_part);
+  const failed = absent.find((node) => node.role === "failed");
+  if (failed) return ["bad", `Node ${failed.node} has failed`, `${sentence(failed.failure ?? "")} The cluster ${cluster.headline}.`];
   if (quota) return ["warn", headline, `${leads} ${quota}`];
-  if (healthy < voters) return ["warn", headline, leads];
+  if (absent.length) return ["warn", headline, leads];
+  const warning = cluster.notes.find((note) => note.level === "warning");
+  if (warning) return ["warn", headline, `${leads} ${noteText(warning.text)}`];
   return spare > 0 ? ["good", headline, leads] : ["calm", headline, `${leads} A cluster needs at least 3 voters to tolerate one failure.`];
 }
 
@@ -89,7 +94,7 @@ function progress(node) {
   }
   if (!node.reachable) return node.silent_for_ms === null ? "" : `for ${duration(node.silent_for_ms * 1000)}`;
   if (node.role === "leader") return `entry ${exact.format(node.commit ?? 0)}`;
-  if (node.behind === null) return "";
+  if (node.behind === null || (node.in_step && !node.takes_part)) return "";
   return node.in_step ? "up to date" : `${exact.format(node.behind)} behind`;
 }
 
