@@ -100,6 +100,9 @@ macro_rules! forward_kv_properties {
         $crate::forward_kv_properties!($field, may_wait: false);
     };
     ($field:tt, may_wait: $may_wait:literal) => {
+        $crate::forward_kv_properties!($field, may_wait: $may_wait, may_lose_state: false);
+    };
+    ($field:tt, may_wait: $may_wait:literal, may_lose_state: $may_lose_state:literal) => {
         fn memory_bytes(&self) -> Option<u64> {
             self.$field.memory_bytes()
         }
@@ -122,7 +125,7 @@ macro_rules! forward_kv_properties {
             self.$field.store_metrics()
         }
         fn has_durable_state(&self) -> bool {
-            self.$field.has_durable_state()
+            !$may_lose_state && self.$field.has_durable_state()
         }
         fn checkpoints(&self) -> Option<&dyn $crate::Checkpoints> {
             self.$field.checkpoints()

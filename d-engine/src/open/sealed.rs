@@ -178,34 +178,8 @@ impl Drop for SealingStore {
 
 #[deny(clippy::missing_trait_methods, reason = "a default method would hide the store's own")]
 impl KvStore for SealingStore {
-    fn memory_bytes(&self) -> Option<u64> {
-        self.store.memory_bytes()
-    }
-    fn never_waits(&self) -> bool {
-        self.store.never_waits()
-    }
-    fn is_congested(&self) -> bool {
-        self.store.is_congested()
-    }
-    fn copies_short_values(&self) -> bool {
-        self.store.copies_short_values()
-    }
-    fn is_volatile(&self) -> bool {
-        self.store.is_volatile()
-    }
-    fn store_limits(&self) -> d_engine_core::StoreLimits {
-        self.store.store_limits()
-    }
-    fn store_metrics(&self) -> Vec<d_engine_core::StoreMetric> {
-        self.store.store_metrics()
-    }
-    fn has_durable_state(&self) -> bool {
-        // Whatever the store declares, a crash makes the node rebuild it from a snapshot.
-        false
-    }
-    fn checkpoints(&self) -> Option<&dyn d_engine_core::Checkpoints> {
-        self.store.checkpoints()
-    }
+    // Whatever the store declares, a crash makes the node rebuild it from a snapshot.
+    d_engine_core::forward_kv_properties!(store, may_wait: false, may_lose_state: true);
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         self.after_read(self.store.get(key))
