@@ -6,7 +6,7 @@ use std::path::Path;
 use std::str::FromStr;
 
 use crate::size::{UNITS, parse_with_unit};
-use crate::{Error, KvStore, Result, StorageEngine};
+use crate::{Error, KvStore, Result, StorageEngine, StoreLocation};
 
 /// A named kind of storage for a node's log and key-value data.
 ///
@@ -121,6 +121,12 @@ pub trait Backend: 'static {
     fn check_options(_options: &BackendOptions) -> Result<()> {
         Ok(())
     }
+
+    /// Returns where the stores keep their data. This decides how commands such as `log check` open them, and whether the backend is
+    /// told to discard them. Every backend should implement it; the default is [`StoreLocation::Unknown`].
+    fn store_location() -> StoreLocation {
+        StoreLocation::Unknown
+    }
 }
 
 /// Declares one of a backend's [own options](Backend::OPTIONS).
@@ -160,6 +166,16 @@ pub struct BackendOptions {
     pub segment_bytes_max: u64,
     /// Whether to compress the log.
     pub compresses_log: bool,
+    /// Whether the store is opened only to be read. A [remote](StoreLocation::Remote) store must then change nothing on its server, and
+    /// must not disturb its owner, which may be running. The directory is a private copy, so local files need no such care.
+    ///
+    /// * Opening fails with `Invalid` if the directory names no store.
+    /// * Reads show one point in time, which includes all writes that were flushed before the store was opened. If the owner's writes
+    ///   make that impossible, they fail with `Locked`.
+    /// * Writes fail with `Unsupported`.
+    ///
+    /// Laws: `a_read_only_open_changes_nothing` and `a_read_only_store_shows_one_state`.
+    pub is_read_only: bool,
     /// The node will replace the stored data with a snapshot, so the file backend need not load it.
     #[doc(hidden)]
     pub is_data_outdated: bool,
@@ -218,6 +234,12 @@ impl BackendOptions {
         self.own.0.insert(name.into(), value.into());
         self
     }
+
+    /// Sets [`is_read_only`](Self::is_read_only).
+    #[must_use]
+    pub fn read_only(self) -> Self {
+        Self { is_read_only: true, ..self }
+    }
 }
 
 impl Default for BackendOptions {
@@ -227,6 +249,7 @@ impl Default for BackendOptions {
             tail_bytes: 16 << 20,
             segment_bytes_max: 64 << 20,
             compresses_log: false,
+            is_read_only: false,
             is_data_outdated: false,
             is_rebuilt_after_crash: false,
             own: OwnOptions::default(),

@@ -57,6 +57,18 @@ impl<S: KvStore> KvStorageEngine<S> {
     /// # Errors
     /// Returns `Corrupt` if the store contains other data or is corrupt, and propagates errors from the store.
     pub fn new(store: S) -> Result<Self> {
+        Self::open(store, false)
+    }
+
+    /// Like [`new`](Self::new), but opening writes nothing. Use it for a store that is [read-only](crate::BackendOptions::is_read_only).
+    ///
+    /// # Errors
+    /// Returns the errors of `new`.
+    pub fn read_only(store: S) -> Result<Self> {
+        Self::open(store, true)
+    }
+
+    fn open(store: S, is_read_only: bool) -> Result<Self> {
         let found = store.get(ENDS)?;
         if found.is_none() && !store.scan(KeyRange::ALL, 1, Direction::Forward)?.is_empty() {
             return Err(Error::corrupt(
@@ -67,13 +79,18 @@ impl<S: KvStore> KvStorageEngine<S> {
         let is_volatile = store.is_volatile();
         let log =
             Arc::new(MapLog { store, writer: Mutex::new(None), ends: Mutex::new(ends), reading: RwLock::default() });
+        let engine =
+            Self { stores: KvLog::of(log.clone(), log.clone()), is_volatile, survives_power_loss: !is_volatile };
+        if is_read_only {
+            return Ok(engine);
+        }
         if found.is_none() {
             log.save(ENDS, ends.encode())?;
         }
         match log.remove(0..=ends.purged.index).and_then(|()| log.remove(ends.last.saturating_add(1)..=u64::MAX)) {
             // Entries outside the log are harmless, so a full disk does not prevent opening.
             Err(error) if error.severity() != Severity::Retryable => Err(error),
-            _ => Ok(Self { stores: KvLog::of(log.clone(), log), is_volatile, survives_power_loss: !is_volatile }),
+            _ => Ok(engine),
         }
     }
 

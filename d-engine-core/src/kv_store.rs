@@ -1,7 +1,7 @@
 //! The ordered map that a storage backend offers to the built-in state machine.
 
 use std::ops::Bound;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
@@ -297,7 +297,7 @@ pub trait KvStore: Send + Sync + 'static {
 
 /// Point-in-time copies of a [`KvStore`] that share its files. Law: `a_checkpoint_keeps_its_contents`.
 ///
-/// Implement both methods, and return the store from [`KvStore::checkpoints`]. The node uses them like this:
+/// Implement `save` and `read`, and return the store from [`KvStore::checkpoints`]. The node uses them like this:
 ///
 /// ```
 /// # use {d_engine_core::*, std::path::Path};
@@ -323,6 +323,18 @@ pub trait Checkpoints {
     /// # Errors
     /// Damage must be reported as `Corrupt`.
     fn read(&self, dir: &Path, f: &mut dyn FnMut(&dyn KvView) -> Result<(), Error>) -> Result<(), Error>;
+
+    /// Releases what this store keeps on its server for any checkpoint other than those in the directories `kept`, which may include
+    /// checkpoints of other stores. The default does nothing, which is right if a checkpoint consists only of its files.
+    ///
+    /// The node calls this on a [remote](crate::StoreLocation::Remote) store after each snapshot, and never during a `save`. Each call
+    /// therefore makes up for an earlier one that a crash has prevented, and for an interrupted `save`.
+    ///
+    /// # Errors
+    /// Release nothing if one of `kept` is unreadable, or if another handle has taken the store over. The node only logs the error.
+    fn retain(&self, _kept: &[PathBuf]) -> Result<(), Error> {
+        Ok(())
+    }
 }
 
 /// A read-only view of a [`KvStore`] at one point in time.

@@ -8,6 +8,7 @@
 //! * [`StateMachine`] applies committed entries. [`InMemoryState`] is a simpler alternative for state that fits in memory.
 //! * [`KvStore`] is an ordered map with atomic batches, and the quickest way to write a backend. [`KvStorageEngine`] stores the
 //!   log in one.
+//! * [`RemoteStores`] lists and discards stores whose data is on a server.
 //! * [`directory`] creates, locks and fsyncs the directory of a store.
 
 mod backend;
@@ -16,6 +17,7 @@ mod forward;
 mod in_memory;
 mod kv_engine;
 mod kv_store;
+mod remote;
 mod scrub;
 #[doc(hidden)]
 pub mod size;
@@ -41,6 +43,7 @@ pub use digest::{DigestView, StateDigest};
 pub use in_memory::{InMemory, InMemoryState};
 pub use kv_engine::{KvLog, KvStorageEngine};
 pub use kv_store::{Checkpoints, Direction, KvStore, KvView, SHORT_VALUE_MAX, WriteBatch, WriteOp};
+pub use remote::{RemoteStores, StoreLocation};
 pub use scrub::{Scrubber, scrub_pairs};
 pub use state_machine::{
     ApplyResult, KEY_VALUE_MACHINE, KeyValueCounts, SnapshotView, StateMachine, UNNAMED_MACHINE, WatchSink,

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use d_engine_core::{Backend, BackendOptions, Result};
+use d_engine_core::{Backend, BackendOptions, Result, StoreLocation};
 
 use crate::{FileKvStore, FileStorageEngine, FileStorageOptions};
 
@@ -34,5 +34,9 @@ impl Backend for Files {
     fn open_data(dir: &Path, options: &BackendOptions) -> Result<FileKvStore> {
         let store = if options.is_data_outdated { FileKvStore::open_unloaded(dir) } else { FileKvStore::open(dir) };
         store.map(FileKvStore::keeping_margins)
+    }
+
+    fn store_location() -> StoreLocation {
+        StoreLocation::Directory
     }
 }

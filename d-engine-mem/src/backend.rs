@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use d_engine_core::{Backend, BackendOptions, Result};
+use d_engine_core::{Backend, BackendOptions, Result, StoreLocation};
 
 use crate::{MemKvStore, MemStorageEngine};
 
@@ -24,5 +24,9 @@ impl Backend for Memory {
 
     fn open_data(_: &Path, _: &BackendOptions) -> Result<MemKvStore> {
         Ok(MemKvStore::new())
+    }
+
+    fn store_location() -> StoreLocation {
+        StoreLocation::Directory
     }
 }

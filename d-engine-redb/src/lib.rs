@@ -14,7 +14,7 @@
 use std::path::Path;
 use std::sync::{LockResult, PoisonError};
 
-use d_engine_core::{Backend, BackendOptions, KvStorageEngine, Result};
+use d_engine_core::{Backend, BackendOptions, KvStorageEngine, Result, StoreLocation};
 
 mod changed;
 mod commits;
@@ -49,6 +49,10 @@ impl Backend for Redb {
 
     fn open_data(dir: &Path, options: &BackendOptions) -> Result<RedbKvStore> {
         RedbKvStore::open_with(dir, Settings { cache_bytes: cache_bytes(options), recovers_quickly: true })
+    }
+
+    fn store_location() -> StoreLocation {
+        StoreLocation::Directory
     }
 }
 

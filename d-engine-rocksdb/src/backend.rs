@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use d_engine_core::{Backend, BackendOption, BackendOptions, Error, Result};
+use d_engine_core::{Backend, BackendOption, BackendOptions, Error, Result, StoreLocation};
 use d_engine_file::{FileStorageEngine, Files};
 
 use crate::RocksKvStore;
@@ -41,5 +41,9 @@ impl Backend for RocksDb {
 
     fn check_options(options: &BackendOptions) -> Result<()> {
         crate::tuning::apply(rocksdb::Options::default(), options).map(drop)
+    }
+
+    fn store_location() -> StoreLocation {
+        StoreLocation::Directory
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use d_engine_core::{Backend, BackendOptions, Result};
+use d_engine_core::{Backend, BackendOptions, Result, StoreLocation};
 
 use crate::journal::Recovery;
 use crate::{SledKvStore, SledStorageEngine};
@@ -26,5 +26,9 @@ impl Backend for Sled {
     fn open_data(dir: &Path, options: &BackendOptions) -> Result<SledKvStore> {
         let recovery = if options.is_rebuilt_after_crash { Recovery::Rebuild } else { Recovery::Replay };
         SledKvStore::open_with_recovery(dir, options.cache_bytes, recovery)
+    }
+
+    fn store_location() -> StoreLocation {
+        StoreLocation::Directory
     }
 }

@@ -29,7 +29,7 @@ mod state;
 use std::path::Path;
 use std::sync::Arc;
 
-use d_engine_core::{Backend, BackendOptions, Result, StorageEngine};
+use d_engine_core::{Backend, BackendOptions, Result, StorageEngine, StoreLocation};
 
 pub use kv_store::SqliteKvStore;
 pub use log_store::SqliteLogStore;
@@ -54,6 +54,10 @@ impl Backend for Sqlite {
 
     fn open_data(dir: &Path, _: &BackendOptions) -> Result<SqliteKvStore> {
         SqliteKvStore::open(dir)
+    }
+
+    fn store_location() -> StoreLocation {
+        StoreLocation::Directory
     }
 }
 
