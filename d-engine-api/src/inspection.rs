@@ -24,6 +24,20 @@ pub struct Inspection {
     pub snapshot_failure: Option<String>,
     /// One message for each seed that belongs to another cluster, and for each other cluster that calls this node and lists its address.
     pub foreign_seeds: Vec<String>,
+    /// The stores on a server that the node needs. Versions before 0.3.5 do not report them.
+    pub stores: Option<NeededStores>,
+}
+
+/// The stores on a server that a node has open, or that its data directory names.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct NeededStores {
+    /// The id of the data directory.
+    pub incarnation: u128,
+    /// The names of the stores, including those that repairs have set aside.
+    pub names: Vec<String>,
+    /// Why the names are unknown, if they are.
+    pub failure: Option<String>,
 }
 
 /// A host and the resource usage of one process on it.

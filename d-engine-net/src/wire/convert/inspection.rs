@@ -1,6 +1,7 @@
 //! Conversions for a node's host and connectivity diagnostics.
 
-use crate::api::{Directory, Host, InspectedSettings, Inspection, Reach};
+use super::{id_from_wire, id_to_wire};
+use crate::api::{Directory, Host, InspectedSettings, Inspection, NeededStores, Reach};
 use crate::wire::{filled, v1};
 
 pub(crate) fn inspection_to_wire(inspection: Inspection) -> v1::Inspection {
@@ -25,6 +26,7 @@ pub(crate) fn inspection_to_wire(inspection: Inspection) -> v1::Inspection {
         certificate_notices: inspection.certificate_notices,
         snapshot_failure: inspection.snapshot_failure,
         foreign_seeds: inspection.foreign_seeds,
+        stores: inspection.stores.map(stores_to_wire),
     }
 }
 
@@ -50,7 +52,18 @@ pub(crate) fn inspection_from_wire(inspection: v1::Inspection) -> Inspection {
         certificate_notices: inspection.certificate_notices,
         snapshot_failure: inspection.snapshot_failure,
         foreign_seeds: inspection.foreign_seeds,
+        stores: inspection.stores.and_then(stores_from_wire),
     })
+}
+
+fn stores_to_wire(stores: NeededStores) -> v1::NeededStores {
+    let NeededStores { incarnation, names, failure, .. } = stores;
+    v1::NeededStores { incarnation: id_to_wire(incarnation), names, failure }
+}
+
+fn stores_from_wire(stores: v1::NeededStores) -> Option<NeededStores> {
+    let id = id_from_wire(&stores.incarnation, "the incarnation").ok()?;
+    Some(filled!(NeededStores { incarnation: id, names: stores.names, failure: stores.failure }))
 }
 
 fn directory_to_wire(directory: Directory) -> v1::Directory {

@@ -3843,6 +3843,20 @@ pub struct Inspection {
     /// One message for each seed that belongs to another cluster.
     #[prost(string, repeated, tag = "9")]
     pub foreign_seeds: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "10")]
+    pub stores: ::core::option::Option<NeededStores>,
+}
+/// The stores on a server that a node has open, or that its data directory names.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NeededStores {
+    /// The id of the data directory: 16 bytes, most significant first.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub incarnation: ::prost::bytes::Bytes,
+    #[prost(string, repeated, tag = "2")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Why the names are unknown.
+    #[prost(string, optional, tag = "3")]
+    pub failure: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The machine that a node runs on, and what the node's process takes of it.
 #[derive(Clone, PartialEq, ::prost::Message)]
