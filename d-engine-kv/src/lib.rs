@@ -27,6 +27,8 @@ mod tick;
 mod watch;
 
 pub use app::Handler;
+#[doc(hidden)]
+pub use format::cluster_label::stored_cluster;
 pub use machine::KvStateMachine;
 #[doc(hidden)]
 pub use snapshot::checkpoint;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use d_engine_core::foreign_text::{hide_secrets, register_secret};
 use d_engine_core::{
-    Backend, BackendOption, BackendOptions, Error, KvStore, LogStore, MetaStore, Result, StorageEngine,
+    Backend, BackendOption, BackendOptions, Error, KvStore, LogStore, MetaStore, Result, StorageEngine, StoreLocation,
 };
 
 /// The constants and functions of a [`Backend`].
@@ -20,6 +20,7 @@ pub struct AnyBackend {
     pub keeps_data_in_memory: bool,
     pub options: &'static [BackendOption],
     pub check_options: fn(&BackendOptions) -> Result<()>,
+    pub store_location: fn() -> StoreLocation,
     pub open_log: fn(&Path, &BackendOptions) -> Result<Storage>,
     pub open_data: fn(&Path, &BackendOptions) -> Result<Arc<dyn KvStore>>,
 }
@@ -42,6 +43,7 @@ impl AnyBackend {
             keeps_data_in_memory: B::KEEPS_DATA_IN_MEMORY,
             options: B::OPTIONS,
             check_options: check_options::<B>,
+            store_location: B::store_location,
             open_log: |dir, options| {
                 let log = open::<B, _>(B::open_log, dir, options)?;
                 let mut storage = Storage::of(&log);

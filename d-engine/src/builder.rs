@@ -306,6 +306,7 @@ impl Assembled {
                 config.storage.engine = config.storage.engine.or(engine);
                 parts.hold_dir(&config)?;
                 let (closed, store_dirs) = (parts.closed(), parts.store_dirs.clone());
+                let own_stores = parts.own_stores();
                 let (storage, machine) = parts.finish(&config)?;
                 let started = async {
                     crate::lifecycle::belonging::admit_empty_log(&config.node.data_dir, &storage).await?;
@@ -314,6 +315,7 @@ impl Assembled {
                         layout: crate::standing::Layout::of(&config),
                         dir: closed.dir.clone(),
                         store_dirs,
+                        own_stores,
                         expected: expected.clone(),
                         shutdown: shutdown.clone(),
                         storage,

@@ -29,7 +29,7 @@ files! {
         REPAIR = "REPAIR", REPAIR_CLUSTER = "REPAIR_CLUSTER", DISMISSED = "REPAIR_DISMISSED",
         REPAIRS = "REPAIRS", ORIGIN = "ORIGIN", PROGRESS = "PROGRESS", RESTORING = "RESTORING",
         REPLACED = "REPLACED", SECOND_CLUSTER = "SECOND_CLUSTER", SHORT_JUMP = "SHORT_JUMP",
-        HISTORY_BY_REVISION = "HISTORY_BY_REVISION";
+        HISTORY_BY_REVISION = "HISTORY_BY_REVISION", READ_ONLY = "READ_ONLY";
 }
 
 /// Returns `None` for a name that the node does not use, such as a file of a custom state machine.

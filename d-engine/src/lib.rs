@@ -138,6 +138,7 @@ mod node;
 mod node_core;
 mod open;
 mod rebuild;
+mod remote;
 mod repair;
 #[cfg(feature = "embedded")]
 mod shortcuts;
@@ -217,8 +218,8 @@ pub mod cluster {
     pub use d_engine_api::{
         AppReport, BackupReport, CheckReport, CheckVerdict, ClusterNote, ClusterView, DigestReport, Directory,
         DuplicateReport, FailureKind, Host, InspectedSettings, Inspection, LeaderHint, MemberLevel, MemberStatus,
-        MembershipError, NodeEvent, NodeReport, NodeStatus, NodeView, NoteLevel, Operated, Operation, Quota, Reach,
-        RepairReport, ScrubReport, TransferProgress,
+        MembershipError, NeededStores, NodeEvent, NodeReport, NodeStatus, NodeView, NoteLevel, Operated, Operation,
+        Quota, Reach, RepairReport, ScrubReport, TransferProgress,
     };
     pub use d_engine_core::Membership;
 }
@@ -307,8 +308,9 @@ pub mod storage {
     pub use crate::data_dir::renewed::open_renewed;
     pub use d_engine_core::{
         Backend, BackendOption, BackendOptions, Bytes, Checkpoints, Direction, Entry, EntryKind, Error, HardState,
-        KeyRange, KvLog, KvStorageEngine, KvStore, KvView, LogId, LogStore, LogSummary, MetaStore, Remedy, Result,
-        Scrubber, StorageEngine, StoreLimits, StoreMetric, WriteBatch, WriteOp, async_trait, directory, scrub_pairs,
+        KeyRange, KvLog, KvStorageEngine, KvStore, KvView, LogId, LogStore, LogSummary, MetaStore, Remedy,
+        RemoteStores, Result, Scrubber, StorageEngine, StoreLimits, StoreLocation, StoreMetric, WriteBatch, WriteOp,
+        async_trait, directory, scrub_pairs,
     };
     #[doc(hidden)]
     pub use d_engine_core::{foreign_text, space};
@@ -379,6 +381,9 @@ pub use shortcuts::{check_start, open};
 // For the binary, which opens the log of any backend.
 #[doc(hidden)]
 pub use backend::{AnyBackend, Storage as AnyStorage};
+// For the binary, which discards unused stores.
+#[doc(hidden)]
+pub use remote::Remote;
 // For the binary, which retries a start whose repair must wait.
 #[doc(hidden)]
 #[cfg(feature = "server")]

@@ -27,6 +27,7 @@ use crate::data_dir::machine_name;
 use crate::data_dir::restore_marker::{self, RESTORING};
 use crate::data_dir::volume::{self, STORES};
 use crate::node_core::{JUMP_MAX, SHORT_JUMP};
+use crate::remote::{Created, Remote};
 use crate::snapshots::store::{Configuration, Record, SnapshotStore};
 use crate::util::fs::{entries, make_dir_all};
 use crate::{NodeBuilder, NodeId, SharedStateMachine, SnapshotSection, StartupError};
@@ -72,13 +73,14 @@ pub struct NodeStores {
     meta: Arc<dyn MetaStore>,
     machine: Arc<dyn StateMachine>,
     is_volatile: bool,
+    remote: Option<Remote>,
 }
 
 impl NodeStores {
     /// Combines a storage engine and a state machine, in the form that [`NodeBuilder`] accepts.
     pub fn new(engine: Arc<impl StorageEngine>, machine: impl SharedStateMachine) -> Self {
         let Storage { log, meta, is_volatile, .. } = Storage::of(&*engine);
-        Self { log, meta, machine: machine.into_dyn(), is_volatile }
+        Self { log, meta, machine: machine.into_dyn(), is_volatile, remote: None }
     }
 
     /// Opens the stores of the new directory `dir`, and starts the state machine.
@@ -106,6 +108,14 @@ impl NodeStores {
         stores.machine.start()?;
         check()?;
         Ok(stores)
+    }
+
+    /// Returns the remote stores of the new directory `dir`, unless they hold data, and so cannot be new.
+    fn created_in(&self, dir: &Path) -> Result<Option<Created>, Error> {
+        match &self.remote {
+            Some(remote) if self.position()? == Position::default() => Created::in_new(dir, remote).map(Some),
+            _ => Ok(None),
+        }
     }
 
     fn position(&self) -> Result<Position, Error> {
@@ -137,10 +147,12 @@ impl NodeBuilder {
     ///
     /// # Errors
     /// Fails if the directory is in use, is corrupt or was created with a different backend, or if the backend is not available.
-    pub fn into_stores(self) -> Result<NodeStores, Error> {
+    pub fn into_stores(mut self) -> Result<NodeStores, Error> {
         self.parts.check_consistent(&self.config)?;
+        self.parts.open_missing(&self.config, false)?;
+        let remote = self.parts.remote.take();
         let (storage, machine) = self.parts.finish(&self.config)?;
-        Ok(NodeStores { log: storage.log, meta: storage.meta, machine, is_volatile: storage.is_volatile })
+        Ok(NodeStores { log: storage.log, meta: storage.meta, machine, is_volatile: storage.is_volatile, remote })
     }
 }
 

@@ -4,7 +4,7 @@
 //! the ranges of snapshots and digests. Releases that do not know it never read it, and drop it when they install a snapshot.
 
 use bytes::Bytes;
-use d_engine_core::{Error, KvView, Result};
+use d_engine_core::{Error, KvStore, KvView, Result};
 
 pub(crate) const KEY: &[u8] = b"\x05cluster";
 const VERSION: u8 = 1;
@@ -17,6 +17,14 @@ pub(crate) fn pair(cluster: u128) -> (Bytes, Bytes) {
 /// Returns the cluster that a store records.
 pub(crate) fn load(view: &dyn KvView) -> Result<Option<u128>> {
     view.get(KEY)?.map(|bytes| decode(&bytes)).transpose()
+}
+
+/// Returns the cluster that a store records, without loading its state.
+///
+/// # Errors
+/// Fails if the record is unreadable.
+pub fn stored_cluster(store: &dyn KvStore) -> Result<Option<u128>> {
+    store.get(KEY)?.map(|bytes| decode(&bytes)).transpose()
 }
 
 pub(crate) fn decode(bytes: &[u8]) -> Result<u128> {

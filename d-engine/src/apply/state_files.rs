@@ -9,6 +9,7 @@ use d_engine_core::{Error, KeyValueCounts, Result, StateMachine};
 
 use super::machine::{built_in, is_data_on_disk};
 use crate::file_names::{KV, STATE};
+use crate::remote::OwnStores;
 use crate::snapshots::store::SnapshotStore;
 use crate::snapshots::store::room::Job;
 use crate::space::budget::Size;
@@ -20,6 +21,7 @@ pub(crate) struct StateFiles {
     /// A volatile node has none.
     data_dir: Option<PathBuf>,
     pub(super) snapshots: Arc<SnapshotStore>,
+    pub(crate) own_stores: OwnStores,
     estimated_bytes: AtomicU64,
     flushing: Mutex<()>,
     has_failed: AtomicBool,
@@ -30,6 +32,7 @@ impl StateFiles {
         Self {
             data_dir,
             snapshots,
+            own_stores: OwnStores::Unknown,
             estimated_bytes: AtomicU64::new(0),
             flushing: Mutex::default(),
             has_failed: AtomicBool::new(false),

@@ -10,6 +10,7 @@ use std::path::Path;
 use d_engine_core::Result;
 
 use crate::StartupError;
+use crate::file_names::READ_ONLY;
 pub(crate) use crate::file_names::REPLACED;
 pub(crate) use crate::file_names::RESTORING;
 use crate::util::fs::{io_error, private, sync_dir};
@@ -21,6 +22,13 @@ pub(crate) fn check(dir: &Path) -> Result<(), StartupError> {
     }
     if is_set(dir, REPLACED) {
         return Err(StartupError::Replaced { path: dir.display().to_string() });
+    }
+    if is_set(dir, READ_ONLY) {
+        let why = format!(
+            "{} is a command's read-only copy of a data directory; start the node on the original",
+            dir.display()
+        );
+        return Err(StartupError::Conflict { why });
     }
     Ok(())
 }

@@ -39,6 +39,7 @@ use crate::metrics::Work;
 use crate::node_core::tasks::membership::standing::Task;
 use crate::node_core::tasks::{self, Scrubbed, Startup};
 use crate::node_core::{self, NodeCore, Service};
+use crate::remote::OwnStores;
 use crate::standing::Layout;
 use crate::standing::survey::{Others, can_be_called};
 use crate::transport::in_process::{InProcess, LocalRouter};
@@ -60,6 +61,7 @@ pub(crate) struct Setup {
     pub(crate) dir: Option<OpenDirectory>,
     /// The subdirectories in which a built-in engine has opened the stores.
     pub(crate) store_dirs: Vec<OpenDirectory>,
+    pub(crate) own_stores: OwnStores,
     pub(crate) expected: Option<Expected>,
     pub(crate) shutdown: watch::Receiver<()>,
     pub(crate) storage: Storage,
@@ -161,7 +163,8 @@ async fn run(setup: Setup) -> Started {
     let work = Arc::new(Work::default());
     let rejoining = recovered.repair.filter(|marker| marker.stage == Stage::Rejoining);
     let may_rejoin = rejoining.is_some() || config.repair.automatic && view.status().identity.cluster == 0;
-    let state_files = StateFiles::new((!is_volatile).then(|| config.node.data_dir.clone()), Arc::clone(&snapshots));
+    let mut state_files = StateFiles::new((!is_volatile).then(|| config.node.data_dir.clone()), Arc::clone(&snapshots));
+    state_files.own_stores = setup.own_stores;
     let node = Arc::new_cyclic(|node| {
         NodeCore::new(node_core::Parts {
             transport: connect(node, &events, &view, router.clone(), &config, names.clone(), listener),

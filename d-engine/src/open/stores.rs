@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use d_engine_api::PartNames;
 use d_engine_core::directory::OpenDirectory;
-use d_engine_core::{BackendOptions, Error, KEY_VALUE_MACHINE, KvStore, StateMachine};
+use d_engine_core::{BackendOptions, Error, KEY_VALUE_MACHINE, KvStore, StateMachine, StoreLocation};
 use d_engine_kv::KvStateMachine;
 
 use super::sealed::Unsealed;
@@ -18,10 +18,12 @@ use crate::data_dir::history_layout;
 use crate::data_dir::identity_file::Expected;
 use crate::data_dir::machine_name;
 use crate::data_dir::renewed::open_or_rebuild;
+use crate::data_dir::restore_marker;
 use crate::data_dir::seal::SEAL;
 use crate::data_dir::traces::{self, Log};
 use crate::error::StartupStep;
-use crate::file_names::{KV, LOG};
+use crate::file_names::{KV, LOG, READ_ONLY};
+use crate::remote::{OwnStores, Remote};
 use crate::{NodeConfig, StartupError};
 
 /// The default size of the key-value machine's watch buffer.
@@ -52,6 +54,9 @@ pub(crate) struct Parts {
     pub(crate) expected: Option<Expected>,
     /// The subdirectories in which a built-in engine has opened the stores.
     pub(crate) store_dirs: Vec<OpenDirectory>,
+    /// The server of the backend that has opened the missing stores.
+    pub(crate) remote: Option<Remote>,
+    own_stores: OwnStores,
     built_in: Option<KvStateMachine>,
     /// The name of the backend that has opened the missing stores.
     opened_by: Option<&'static str>,
@@ -66,6 +71,10 @@ impl Parts {
 
     pub(crate) fn is_machine_given(&self) -> bool {
         self.machine.is_some() && self.open_machine.is_none()
+    }
+
+    pub(crate) fn own_stores(&self) -> OwnStores {
+        if self.is_storage_given || self.is_machine_given() { OwnStores::Unknown } else { self.own_stores.clone() }
     }
 
     pub(crate) fn give_storage(&mut self, storage: Storage) {
@@ -202,7 +211,9 @@ impl Parts {
         let memory = crate::host::memory::limit();
         let mut config = config.clone();
         config.fit_to_memory(memory);
-        let (dir, options) = (&config.node.data_dir, config.storage.backend_options());
+        let dir = &config.node.data_dir;
+        let options = options_of(&config);
+        self.remote = Remote::of(backend, &options);
         if backend.name == Engine::File.name() {
             // The layout identifies this backend too, so a full disk need not prevent a start. The label would misdescribe the
             // caller's own log.
@@ -245,6 +256,7 @@ impl Parts {
             }
             options
         };
+        let mut opened_data = None;
         if !self.has_machine() {
             let (kv, open) = (dir.join("kv"), |kv: &Path| self.open_data(backend, kv, &options, repairs));
             let (data, held) = if repairs {
@@ -253,6 +265,7 @@ impl Parts {
                 open_or_rebuild(&config, open)?
             };
             self.store_dirs.extend(is_built_in.then_some(held));
+            opened_data = Some(Arc::downgrade(&data));
             let machine = unless_panic(&kv, || KvStateMachine::from_arc(data));
             let machine = machine.map_err(StartupStep::OpeningMachine.failed())?;
             let machine =
@@ -265,6 +278,14 @@ impl Parts {
                 _ => machine,
             });
         }
+        let is_local = matches!((backend.store_location)(), StoreLocation::Directory) && self.machine.is_none();
+        self.own_stores = match self.remote.clone().zip(self.dir.clone()) {
+            Some((remote, dir)) => {
+                OwnStores::remote(remote, dir, opened_data).map_err(StartupStep::OpeningDirectory.failed())?
+            }
+            None if is_local => OwnStores::Local,
+            None => OwnStores::Unknown,
+        };
         Ok(())
     }
 
@@ -276,7 +297,12 @@ impl Parts {
         repairs: bool,
     ) -> Result<(Arc<dyn KvStore>, OpenDirectory), Error> {
         crate::data_dir::volume::check_whole(kv)?;
-        let open = |options: &BackendOptions| open_and_hold(kv, |kv| (backend.open_data)(kv, options));
+        let open = |options: &BackendOptions| {
+            open_and_hold(kv, |kv| match &self.remote {
+                Some(remote) if options.is_read_only => remote.read_data(kv),
+                _ => (backend.open_data)(kv, options),
+            })
+        };
         // A log that can lose entries is no more reliable than the data.
         let storage = self.storage.as_ref().filter(|it| backend.rebuilds_data_after_crash && it.survives_power_loss);
         let Some((storage, dir)) = storage.zip(self.dir.as_ref()) else { return open(options) };
@@ -311,7 +337,8 @@ impl Parts {
     }
 
     pub(crate) fn open_log(backend: AnyBackend, config: &NodeConfig, repairs: bool) -> Result<Storage, StartupError> {
-        let (dir, options) = (config.node.data_dir.join("log"), config.storage.backend_options());
+        let dir = config.node.data_dir.join("log");
+        let options = options_of(config);
         let open = || (backend.open_log)(&dir, &options);
         if repairs { unless_panic(&dir, open) } else { open() }.map_err(StartupStep::OpeningLog.failed())
     }
@@ -384,6 +411,13 @@ impl Parts {
             None => Some(KEY_VALUE_MACHINE),
         }
     }
+}
+
+/// A marker selects read-only stores, because the function that opens the stores for a recovery receives only a path.
+fn options_of(config: &NodeConfig) -> BackendOptions {
+    let mut options = config.storage.backend_options();
+    options.is_read_only = restore_marker::is_set(&config.node.data_dir, READ_ONLY);
+    options
 }
 
 /// Opens the store in `dir`. The directory is held first if it exists, because reading a large store leaves time for a mount.

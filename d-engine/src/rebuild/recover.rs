@@ -26,12 +26,14 @@ use crate::apply::snapshots::Label;
 use crate::data_dir::restore_marker::{self, REPLACED, RESTORING};
 use crate::data_dir::{machine_name, traces};
 use crate::error::StartupStep;
+use crate::file_names::{LOG, RESERVE, Role, role_of};
 use crate::lifecycle::recovery::{Stores, boot, recover};
+use crate::remote::Created;
 use crate::snapshots::archive::{SaveOptions, save};
 use crate::snapshots::store::Configuration;
 use crate::transport::snapshots::owned_by;
 use crate::util::clock::{BootClock, Clock as _};
-use crate::util::fs::FileLock;
+use crate::util::fs::{FileLock, entries, io_error, lock};
 use crate::{NodeConfig, NodeId, StartupError};
 pub use salvage::{SalvageOptions, Salvaged};
 
@@ -62,8 +64,9 @@ pub struct Survivor {
     archive: Option<String>,
     access_off: bool,
     revisions: Revisions,
-    /// After a salvage: its report, the directory that the stores above are in, and the lock on the original. Dropped last.
-    salvaged: Option<(Salvaged, Scratch, Option<FileLock>)>,
+    salvaged: Option<Salvaged>,
+    /// Unless the stores above are in `dir`: the directory that they are in, and the lock on the original. Dropped last.
+    scratch: Option<(Scratch, Option<FileLock>)>,
 }
 
 /// The result of [`Survivor::force_new_cluster`].
@@ -107,6 +110,34 @@ impl Survivor {
         .await
     }
 
+    /// Like [`open`](Survivor::open), but recovers a temporary copy of the directory, and neither changes
+    /// [remote stores](crate::storage::StoreLocation::Remote) nor takes them over. `open` must use
+    /// [`into_stores`](crate::NodeBuilder::into_stores).
+    ///
+    /// # Errors
+    /// Also fails with a storage error: `Locked` if another node writes to the stores meanwhile, and `Unsupported` if the state must be
+    /// rebuilt from a snapshot, which [`salvage`](Survivor::salvage) can do.
+    pub async fn open_read_only(
+        dir: impl AsRef<Path>,
+        open: impl Fn(&Path) -> Result<NodeStores, Error> + Send + Sync + 'static,
+    ) -> Result<Self, RebuildError> {
+        let dir = dir.as_ref().to_path_buf();
+        let runtime = Handle::current();
+        blocking(move || {
+            let dir = Self::admit(&dir, false)?;
+            let lock = lock(&dir.join(LOG).join("LOCK"), &dir).map_err(opening_failed)?;
+            let (scratch, copy) =
+                copy_for_reading(&dir).map_err(RebuildError::storage("copying the data directory"))?;
+            let stores = open(&copy).map_err(opening_failed)?;
+            match Self::look(copy, Arc::new(open), stores, &runtime) {
+                Ok(survivor) => Ok(Self { dir, scratch: Some((scratch, lock)), ..survivor }),
+                Err(RebuildError::NotRecoverable { why, .. }) => Err(not_recoverable(&dir, why)),
+                Err(error) => Err(error),
+            }
+        })
+        .await
+    }
+
     /// Returns the canonical path of a directory that may be opened.
     fn admit(dir: &Path, allow_diverged: bool) -> Result<PathBuf, RebuildError> {
         // Opening the stores of what does not exist would make it.
@@ -131,7 +162,7 @@ impl Survivor {
         mut stores: NodeStores,
         runtime: &Handle,
     ) -> Result<Self, RebuildError> {
-        let NodeStores { log, meta, machine, is_volatile } = &stores;
+        let NodeStores { log, meta, machine, is_volatile, .. } = &stores;
         if *is_volatile {
             return Err(not_recoverable(&dir, "its storage engine is not persistent".to_owned()));
         }
@@ -198,6 +229,7 @@ impl Survivor {
             access_off: false,
             revisions: Revisions::Keep,
             salvaged: None,
+            scratch: None,
         })
     }
 
@@ -271,8 +303,8 @@ impl Survivor {
         let configuration =
             configuration.ok_or_else(|| Error::invalid("no entries have been applied in this directory yet"))?;
         // Under this name the next start removes it, should it stay.
-        let place = match &self.salvaged {
-            Some((_, scratch, _)) => scratch.subdirectory("result")?,
+        let place = match &self.scratch {
+            Some((scratch, _)) => scratch.subdirectory("result")?,
             None => self.dir.join("snapshots").join("building"),
         };
         snapshot_of(
@@ -326,12 +358,16 @@ impl Survivor {
         let membership = Membership::new(cluster, vec![member], self.membership.settings);
         let replacement = Replacement::begin(&self.dir, cluster)?;
         let made = replacement.made.clone();
-        let filled = self.fill(&made, &membership).and_then(|at| {
+        let mut created = None;
+        let filled = self.fill(&made, &membership, &mut created).and_then(|at| {
             replacement.check()?;
             restore_marker::clear(&made, RESTORING)?;
             Ok(at)
         });
         let at = filled.map_err(|source| {
+            if let Some(created) = created {
+                created.discard();
+            }
             abandon(&made, false);
             match &self.archive {
                 Some(name) => RebuildError::Overwritten { archive: self.dir.join(name).display().to_string(), source },
@@ -352,9 +388,10 @@ impl Survivor {
     }
 
     /// Builds the new directory; gives the last entry of its state.
-    fn fill(&mut self, dir: &Path, membership: &Membership) -> Result<LogId, Error> {
+    fn fill(&mut self, dir: &Path, membership: &Membership, created: &mut Option<Created>) -> Result<LogId, Error> {
         let runtime = &self.runtime.clone();
         let stores = NodeStores::open_checked(dir, &*self.open, |found| self.may_overwrite(found))?;
+        *created = stores.created_in(dir)?;
         let found = stores.position()?;
         let making = Making { dir, stores, node: self.identity.node, membership, runtime };
         let (machine, snapshots) = (Arc::clone(&making.stores.machine), making.snapshots()?);
@@ -389,7 +426,7 @@ impl Survivor {
         let is_own = found.hard_state.is_none_or(|state| state.identity == Some(self.identity))
             && [0, self.last.index].contains(&found.last_index)
             && [0, self.applied.index].contains(&found.applied);
-        found == Position::default() || is_own && self.salvaged.is_none()
+        found == Position::default() || is_own && self.scratch.is_none()
     }
 
     /// Saves an archive in the old directory.
@@ -446,6 +483,20 @@ impl std::fmt::Debug for Survivor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Survivor({}, node {}, last entry {})", self.dir.display(), self.identity.node, self.last)
     }
+}
+
+/// Copies what a start needs of a data directory, and returns the path of the copy.
+fn copy_for_reading(dir: &Path) -> Result<(Scratch, PathBuf), Error> {
+    let scratch = Scratch::near(dir)?;
+    let copy = scratch.subdirectory("copy")?;
+    salvage::mark_read_only(&copy)?;
+    for path in entries(dir).map_err(io_error("listing", dir))? {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if !name.starts_with('.') && ![RESERVE, "lost+found"].contains(&&*name) && role_of(&name) != Some(Role::Aside) {
+            salvage::copy(&path, &copy.join(&*name)).map_err(io_error("copying", &path))?;
+        }
+    }
+    Ok((scratch, copy))
 }
 
 /// Checks that the state and the log fit together although the snapshot is gone. Returns the log's latest membership, if it has one,

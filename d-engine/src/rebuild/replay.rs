@@ -106,7 +106,7 @@ impl Loaded {
         check_level(&head.metadata.membership).map_err(failed)?;
         let scratch = Scratch::create(parent(out)).map_err(failed)?;
         let dir = scratch.subdirectory("node").map_err(failed)?;
-        let stores = NodeStores::open_new(&dir, open).map_err(failed)?;
+        let stores = scratch.open_new(&dir, open).map_err(failed)?;
         let names = machine_name::of(&dir, &*stores.machine)?;
         let other_machine = |base: &Archive, found: &str| RebuildError::OtherMachine {
             archive: base.path().display().to_string(),

@@ -160,12 +160,19 @@ pub async fn restore(
         let has_existed = dir.exists();
         claim(&dir)?;
         let membership = request.membership(&archive);
+        let mut created = None;
         let made = NodeStores::open_new(&dir, open).map_err(failed).and_then(|stores| {
+            created = stores.created_in(&dir).map_err(failed)?;
             let making = Making { dir: &dir, stores, node: request.node, membership: &membership, runtime: &runtime };
             fill(making, archive, &request)
         });
         let made = made.and_then(|made| restore_marker::clear(&dir, RESTORING).map(|()| made).map_err(failed));
-        made.inspect_err(|_| abandon(&dir, has_existed))
+        made.inspect_err(|_| {
+            if let Some(created) = created {
+                created.discard();
+            }
+            abandon(&dir, has_existed);
+        })
     })
     .await
 }

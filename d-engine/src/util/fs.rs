@@ -68,6 +68,11 @@ pub(crate) fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Removes the working directories in `parent` that no process has locked. Best effort: they may be another user's.
 pub(crate) fn remove_abandoned(parent: &Path, prefix: &str) {
+    remove_abandoned_if(parent, prefix, |_| true);
+}
+
+/// Like [`remove_abandoned`], but asks `may_remove` about each directory, while that is locked.
+pub(crate) fn remove_abandoned_if(parent: &Path, prefix: &str, may_remove: impl Fn(&Path) -> bool) {
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         // A directory is locked after it is created, but before it is written to, so an empty one may be about to be locked.
         if entry.file_name().as_encoded_bytes().starts_with(prefix.as_bytes())
@@ -75,6 +80,7 @@ pub(crate) fn remove_abandoned(parent: &Path, prefix: &str) {
             && fs::read_dir(entry.path()).is_ok_and(|mut entries| entries.next().is_some())
             && let Ok(dir) = File::open(entry.path())
             && dir.try_lock().is_ok()
+            && may_remove(&entry.path())
         {
             let _ = fs::remove_dir_all(entry.path());
         }

@@ -287,6 +287,7 @@ impl Worker {
         if let Some(events) = self.events.upgrade() {
             events.report(Input::SnapshotMade { last_included: *at });
         }
+        self.files.own_stores.release_checkpoints();
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use d_engine_api::{ClientError, Inspection, NodeStatus, Reach, Result};
+use d_engine_api::{ClientError, Inspection, NeededStores, NodeStatus, Reach, Result};
 use d_engine_core::Member;
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -39,10 +39,22 @@ impl NodeCore {
                 found.certificate_notices.extend(listener.certificate_notices(&advertised));
             }
             found.snapshot_failure = self.snapshots.failure();
+            found.stores = Some(self.needed_stores().await?);
         }
         found.time_micros = micros(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
         found.ticks_micros = micros(self.clock.now());
         Ok(found)
+    }
+
+    async fn needed_stores(&self) -> Result<NeededStores> {
+        let files = Arc::clone(&self.state_files);
+        let mut stores = NeededStores::default();
+        stores.incarnation = self.view.status().identity.incarnation;
+        match spawn_blocking(move || files.own_stores.needed()).await.map_err(|_| ClientError::ShuttingDown)? {
+            Ok(names) => stores.names = names,
+            Err(error) => stores.failure = Some(error.to_string()),
+        }
+        Ok(stores)
     }
 
     /// Describes the seeds that belong to another cluster, and the other clusters that list this node.

@@ -94,8 +94,7 @@ impl Survivor {
             let dir = Self::admit(&dir, options.allow_diverged)?;
             // The lock of the log keeps a node from starting in the directory.
             let lock = lock(&dir.join(LOG).join("LOCK"), &dir).map_err(failed)?;
-            let scratch = Scratch::create(parent(&dir)).or_else(|_| Scratch::create(&dir));
-            let scratch = scratch.or_else(|_| Scratch::create(&std::env::temp_dir())).map_err(failed)?;
+            let scratch = Scratch::near(&dir).map_err(failed)?;
             Salvage { dir, open: Arc::new(open), runtime, scratch, options }.run(lock)
         })
         .await
@@ -103,7 +102,7 @@ impl Survivor {
 
     /// Returns what was salvaged, or `None` if the directory was [opened](Survivor::open) normally.
     pub fn salvaged(&self) -> Option<&Salvaged> {
-        self.salvaged.as_ref().map(|(salvaged, ..)| salvaged)
+        self.salvaged.as_ref()
     }
 }
 
@@ -220,7 +219,8 @@ impl Salvage {
             archive: None,
             access_off: false,
             revisions: Revisions::Keep,
-            salvaged: Some((salvaged, self.scratch, lock)),
+            salvaged: Some(salvaged),
+            scratch: Some((self.scratch, lock)),
         })
     }
 
@@ -267,7 +267,7 @@ impl Salvage {
             let _ = fs::remove_dir_all(dir);
         }
         let dir = self.scratch.subdirectory("new")?;
-        let stores = NodeStores::open_new(&dir, &*self.open)?;
+        let stores = self.scratch.open_new(&dir, &*self.open)?;
         if let Some((metadata, path)) = exported {
             self.runtime.block_on(install_snapshot(&*stores.machine, &metadata, path.clone()))?;
             let _ = fs::remove_dir_all(parent(&path));
@@ -278,7 +278,7 @@ impl Salvage {
     /// Opens a copy of the data of an unclean stop, if the backend seals its data and all of it is readable.
     fn unverified_state(&self, cluster: u128) -> Result<Option<NodeStores>, Error> {
         let to = self.scratch.subdirectory("unverified")?;
-        NodeStores::open_new(&to, &*self.open)?.machine.stop()?;
+        self.prepare_for_copies(&to)?;
         if !to.join(SEAL).exists() {
             return Ok(None);
         }
@@ -301,8 +301,7 @@ impl Salvage {
             return Ok(None);
         }
         let to = self.scratch.subdirectory(name)?;
-        // This labels the directory, which would otherwise be refused for its unknown contents.
-        NodeStores::open_new(&to, &*self.open)?.machine.stop()?;
+        self.prepare_for_copies(&to)?;
         // A backend that seals its data cannot be trusted without the seal.
         let needs_seal = is_wanted(KV) && to.join(SEAL).exists() && !has_sled_log(&self.dir);
         if is_wanted(KV) {
@@ -329,6 +328,13 @@ impl Salvage {
             }
             opened => opened,
         }
+    }
+
+    /// Creates new stores in `dir`. This labels the directory, which would otherwise be refused for its unknown contents.
+    fn prepare_for_copies(&self, dir: &Path) -> Result<(), Error> {
+        let stores = self.scratch.open_new(dir, &*self.open)?;
+        stores.machine.stop()?;
+        if stores.remote.is_some() { mark_read_only(dir) } else { Ok(()) }
     }
 
     /// Installs the newest intact snapshot if it is ahead of the state, and returns its path. Collects the snapshots' memberships.
@@ -490,8 +496,14 @@ fn unless_damaged<T>(path: &Path, read: impl FnOnce() -> Result<T, Error>) -> Re
     }
 }
 
+/// Makes the remote stores that the copy `dir` names open read-only.
+pub(super) fn mark_read_only(dir: &Path) -> Result<(), Error> {
+    let why = "This is a temporary copy of a data directory. The stores that it names belong to the original.\n";
+    crate::data_dir::restore_marker::set(dir, file_names::READ_ONLY, why).map(drop)
+}
+
 /// Copies a file or a directory, replacing what is at `to`.
-fn copy(from: &Path, to: &Path) -> io::Result<()> {
+pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
     if !from.is_dir() {
         return if from.is_file() { d_engine_core::platform::copy_file(from, to) } else { Ok(()) };
     }

@@ -79,3 +79,9 @@ pub(crate) fn is_mount_point(path: &Path) -> bool {
 pub(crate) fn is_same_directory(one: &Path, other: &Path) -> bool {
     matches!((one.metadata(), other.metadata()), (Ok(one), Ok(other)) if (one.dev(), one.ino()) == (other.dev(), other.ino()))
 }
+
+/// Whether both paths exist and belong to one user. Links are not followed.
+pub(crate) fn have_same_owner(one: &Path, other: &Path) -> bool {
+    let owner = |path: &Path| path.symlink_metadata().ok().map(|found| found.uid());
+    owner(one).is_some_and(|user| Some(user) == owner(other))
+}

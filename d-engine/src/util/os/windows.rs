@@ -24,6 +24,11 @@ impl Dir {
     }
 }
 
+/// The standard library does not expose owners, so this is never certain.
+pub(crate) fn have_same_owner(_: &Path, _: &Path) -> bool {
+    false
+}
+
 /// Windows cannot lock a directory, so an empty file represents it. That file is elsewhere, because the holder of the lock moves the
 /// directory's contents.
 pub(crate) fn open_for_lock(path: &Path) -> io::Result<File> {
