@@ -28,6 +28,7 @@ mod man;
 mod mistyped;
 mod program;
 mod serve;
+mod store;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -130,6 +131,9 @@ enum Command {
     /// Inspects and verifies the log and hard state of a stopped node
     #[command(subcommand)]
     Log(log::Log),
+    /// Cleans up the stores that a storage engine keeps on a server
+    #[command(subcommand)]
+    Store(store::Store),
     /// Measures the throughput and latency of a running cluster
     Bench(bench::Bench),
     Completion(completion::Completion),
@@ -218,6 +222,7 @@ async fn run(command: Command) -> Result<(), Failure> {
         Command::Doctor(arguments) => doctor::doctor(arguments).await,
         Command::Verify(arguments) => cluster::verify::verify(arguments).await,
         Command::Log(command) => log::log(command).await,
+        Command::Store(command) => store::store(command).await,
         Command::Config(arguments) => serve::config::config(arguments),
         Command::Certs(command) => certs::certs(command),
         Command::Member(command) => cluster::member::member(command).await,

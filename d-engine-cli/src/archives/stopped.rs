@@ -5,11 +5,11 @@ use std::path::Path;
 use clap::Args;
 use d_engine::config::{Engine, StorageOptions};
 use d_engine::recovery::{SalvageOptions, Salvaged};
-use d_engine::storage::Remedy;
+use d_engine::storage::{Remedy, StoreLocation};
 use d_engine::{Error, RebuildError, StartError, StartupError, Survivor};
 
 use super::recover::refusal;
-use crate::common::engine::available;
+use crate::common::engine::{available, store_location, warn_of_takeover};
 use crate::common::failure::{Failure, OrFail as _};
 use crate::common::output::print_error;
 use crate::common::settings::OptionArguments;
@@ -47,6 +47,9 @@ pub(super) async fn open_stopped(
     engine.map_or(Ok(()), available)?;
     let engine = engine.unwrap_or_else(program::default_engine);
     let options = arguments.options.load(engine)?;
+    if purpose == Purpose::Archive {
+        warn_of_takeover(engine, dir)?;
+    }
     let mut salvage = SalvageOptions::default();
     salvage.allow_diverged = arguments.allow_diverged;
     salvage.allow_lost_store = arguments.allow_lost_store;
@@ -101,12 +104,21 @@ async fn open_or_salvage(
     let damage = crate::log::damage_in(dir, &options.to_backend_options()).await;
     let open = program::stores(engine, options);
     if damage.is_empty() && !dir.join("REPAIR").exists() {
-        match Survivor::open(dir, open.clone()).await {
+        let is_remote = matches!(store_location(engine), StoreLocation::Remote(_));
+        let opened = match is_remote {
+            true => Survivor::open_read_only(dir, open.clone()).await,
+            false => Survivor::open(dir, open.clone()).await,
+        };
+        match opened {
             // Every file is intact, but some are missing or do not fit together.
             Err(RebuildError::Startup(StartupError::Directory(error @ StartError::LogIncomplete { .. }))) => {
                 print_error(error.cause())
             }
             Err(error) if error.is_incomplete() => print_error(Remedy::strip(&error.to_string())),
+            // The state must be rebuilt, which a salvage does in a temporary store.
+            Err(error) if is_remote && matches!(server_error(engine, &error), Some(Error::Unsupported { .. })) => {
+                print_error(error)
+            }
             // The server may lack the store.
             Err(error)
                 if salvage.allow_lost_store && matches!(server_error(engine, &error), Some(Error::Invalid { .. })) =>
@@ -130,7 +142,7 @@ fn server_error(engine: Engine, error: &RebuildError) -> Option<&Error> {
 }
 
 fn may_use_server(engine: Engine) -> bool {
-    matches!(engine, Engine::Other(name) if name != "redb")
+    !matches!(store_location(engine), StoreLocation::Directory)
 }
 
 fn needs_consent(cause: impl std::fmt::Display) -> Failure {

@@ -19,7 +19,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Commands that have these options, as they stand in a suggestion.
 const COMMANDS: &str = "put,get,delete,cas,range,txn,watch,export,import,kv,history,compact,lease,lock,elect,\
-                        status,top,doctor,verify,member,leader,access,app,bench,snapshot save,snapshot make";
+                        status,top,doctor,verify,member,leader,access,app,bench,store,snapshot save,snapshot make";
 
 /// Where the cluster is, how long a request may take, and how to print the answer.
 #[derive(Debug, Clone, Args)]

@@ -1,9 +1,13 @@
 //! Looks up storage engines by name, and explains how to get one that this build lacks.
 
+use std::io::IsTerminal as _;
+
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use d_engine::config::Engine;
+use d_engine::storage::StoreLocation;
 
 use super::failure::Failure;
+use super::output::print_error;
 use crate::program::default_engine;
 
 /// Parses the name of an engine.
@@ -30,6 +34,30 @@ pub(crate) fn is_unsafe(engine: Engine, data_dir: &std::path::Path) -> bool {
 /// Whether a node on this engine loses all data when it exits.
 pub(crate) fn is_volatile(engine: Engine) -> bool {
     engine.backend().is_some_and(|backend| backend.is_volatile)
+}
+
+pub(crate) fn store_location(engine: Engine) -> StoreLocation {
+    // Only a built-in engine can be known but missing.
+    engine.backend().map_or(StoreLocation::Directory, |backend| (backend.store_location)())
+}
+
+/// Warns before a command reads stores that it may take over. At a terminal, the user must confirm.
+pub(crate) fn warn_of_takeover(engine: Engine, dir: &std::path::Path) -> Result<(), Failure> {
+    if !matches!(store_location(engine), StoreLocation::Unknown) {
+        return Ok(());
+    }
+    print_error(format_args!(
+        "warning: the {engine} engine cannot open its stores read-only. If they are on a server, this command may write to \
+         them, and stop a node that runs on another copy of {}",
+        dir.display()
+    ));
+    if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
+        print_error("Type `yes` to continue:");
+        if !std::io::stdin().lines().next().is_some_and(|line| line.is_ok_and(|line| line.trim() == "yes")) {
+            return Err(Failure::new("not confirmed; no store was opened").next("d-engine status"));
+        }
+    }
+    Ok(())
 }
 
 /// # Errors

@@ -1,4 +1,4 @@
-//! Reads the directory of any storage engine through the storage traits. Opening may change files, so a copy is opened.
+//! Reads the directory of any storage engine through the storage traits. Opening may change files, so a copy is opened, read-only.
 
 use std::path::Path;
 
@@ -38,11 +38,15 @@ impl View {
         let temporary = Temporary::new("copy").map_err(copying)?;
         let copy = temporary.path().join("data");
         copy_store(dir, &copy).map_err(copying)?;
-        let mut view = match (backend.open_log)(&copy, options) {
+        let mut view = match (backend.open_log)(&copy, &options.clone().read_only()) {
             Ok(opened) => Self::of_engine(engine, dir, &opened).await,
             Err(error @ (Error::Io { .. } | Error::NoSpace { .. } | Error::Shortage { .. })) => return Err(error),
             Err(error) => Self { damage: vec![error], ..Self::empty(engine, dir) },
         };
+        // The owner of a remote store has written to it meanwhile.
+        if view.damage.iter().any(|error| matches!(error, Error::Locked { .. })) {
+            return Err(Error::Locked { path: dir.display().to_string() });
+        }
         let is_empty = view.hard_state.is_none() && view.log.as_ref().is_some_and(|log| log.last.index == 0);
         if lock.is_none() && is_empty && view.damage.is_empty() {
             return Err(no_log("it has neither entries nor a hard state"));

@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use d_engine::Error;
 use d_engine::config::Engine;
-use d_engine::storage::BackendOptions;
+use d_engine::storage::{BackendOptions, StoreLocation};
 
-use crate::common::engine::{available, engine};
+use crate::common::engine::{available, engine, store_location, warn_of_takeover};
 use crate::common::failure::{Failure, OrFail as _};
 use crate::common::output::{Format, print_error};
 use crate::common::settings::OptionArguments;
@@ -53,13 +53,13 @@ pub(crate) struct Target {
 pub(crate) async fn log(command: Log) -> Result<(), Failure> {
     match command {
         Log::Inspect(target) => {
-            let (view, _) = read(&target).await?;
+            let (view, _) = read(&target, false).await?;
             print::view(&view, target.output);
             damage(&view, &view.dir).iter().for_each(print_error);
             Ok(())
         }
         Log::Check(target) => {
-            let (mut view, options) = read(&target).await?;
+            let (mut view, options) = read(&target, true).await?;
             if view.dir != target.dir {
                 view.damage.extend(
                     state::damage(&target.dir, &std::env::temp_dir(), &options).or_try("d-engine log check --help")?,
@@ -102,7 +102,7 @@ fn damage(view: &View, dir: &Path) -> Option<String> {
     Some(format!("{} is corrupt {places}: {first}", dir.display()))
 }
 
-async fn read(target: &Target) -> Result<(View, BackendOptions), Failure> {
+async fn read(target: &Target, checks_state: bool) -> Result<(View, BackendOptions), Failure> {
     let dir = log_dir(&target.dir);
     let engine = match target.engine {
         // A node with its data on RocksDB keeps its log in files.
@@ -113,9 +113,10 @@ async fn read(target: &Target) -> Result<(View, BackendOptions), Failure> {
     // The options belong to the directory's backend, even if that keeps its log in files.
     let backend = d_engine::engine_of(&dir.join("..")).ok().flatten().unwrap_or(engine);
     let options = target.options.load(backend)?.to_backend_options();
+    warn_of_takeover(if checks_state && dir != target.dir { backend } else { engine }, &target.dir)?;
     let view = View::read(engine, &dir, &options).await;
-    // If the store is on a server, opening a copy may take it over from the node.
-    let or_copy = if matches!(backend, Engine::Other(_)) { "" } else { ", or inspect a copy" };
+    // If the store is on a server, a copy names the same store.
+    let or_copy = if matches!(store_location(backend), StoreLocation::Directory) { ", or inspect a copy" } else { "" };
     view.map(|view| (view.with_damaged_tail(), options)).map_err(|error| match error {
         Error::Locked { .. } => Failure::new(format!(
             "{} is in use by a running node, so writes in progress could be reported as corruption; stop the node{or_copy}",

@@ -34,6 +34,7 @@ pub(super) fn damage(dir: &Path, temporary: &Path, options: &BackendOptions) -> 
     };
     match checked {
         Err(error @ (Error::NoSpace { .. } | Error::Shortage { .. })) => return Err(error),
+        Err(Error::Locked { .. }) => return Err(Error::Locked { path: data.display().to_string() }),
         checked => damage.extend(checked.err()),
     }
     Ok(damage)
@@ -59,7 +60,7 @@ fn check_copy(backend: AnyBackend, data: &Path, temporary: &Path, options: &Back
         Temporary::within(temporary, "copy").map_err(|source| Error::Shortage { doing: doing.clone(), source })?;
     let copy = temporary.path().join("data");
     copy_store(data, &copy).map_err(|error| Error::refused(doing, error))?;
-    let checked = (backend.open_data)(&copy, options).and_then(|store| store.scrub(&mut ()));
+    let checked = (backend.open_data)(&copy, &options.clone().read_only()).and_then(|store| store.scrub(&mut ()));
     checked.map_err(|mut error| {
         name_original(&mut error, &copy, data);
         if let Error::Corrupt { place, .. } = &mut error {
