@@ -2,11 +2,14 @@
 
 use std::marker::PhantomData;
 use std::path::Path;
+use std::sync::Arc;
 
-use d_engine_core::{Backend, BackendOption, BackendOptions, Result};
+use d_engine_core::{Backend, BackendOption, BackendOptions, Result, StorageEngine as _};
 
 use crate::ServerControl;
 use crate::directory::{self, OpenEngine, OpenKvStore};
+use crate::server::rig::BackendStore;
+use crate::server::store::Store;
 
 /// Generates one `#[test]` per law for both stores of a [`Backend`](d_engine_core::Backend), in the modules `storage_engine_laws`
 /// and `kv_store_laws`.
@@ -44,6 +47,14 @@ macro_rules! backend_tests {
 #[derive(Debug)]
 pub struct Stores<B, E = NoExceptions>(PhantomData<fn() -> (B, E)>);
 
+/// The two stores of a backend, without their types.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy)]
+pub struct UnderTest {
+    pub(crate) log: BackendStore,
+    pub(crate) data: BackendStore,
+}
+
 /// Declares that a backend provides every guarantee.
 #[derive(Debug)]
 pub struct NoExceptions;
@@ -57,6 +68,18 @@ impl<B: Backend, E: directory::Exceptions> directory::Exceptions for Stores<B, E
     // The node relies on the backend's own constant, so the laws must test that claim. The log's laws ask the open engine instead.
     const SURVIVES_POWER_LOSS: bool = B::SURVIVES_POWER_LOSS && !B::REBUILDS_DATA_AFTER_CRASH;
     const DECLARED_OPTIONS: Option<&'static [BackendOption]> = Some(B::OPTIONS);
+    const UNDER_TEST: Option<UnderTest> = Some(UnderTest {
+        log: BackendStore {
+            location: B::store_location,
+            options: E::backend_options,
+            open: |dir, options| B::open_log(dir, options).map(|log| Store::Engine(log.log_store(), log.meta_store())),
+        },
+        data: BackendStore {
+            location: B::store_location,
+            options: E::backend_options,
+            open: |dir, options| Ok(Store::Data(Arc::new(B::open_data(dir, options)?))),
+        },
+    });
 
     fn crash_server() -> Result<()> {
         E::crash_server()

@@ -15,6 +15,9 @@ use crate::state_machine_test::StateMachineBuilder;
 use crate::storage_engine_test::StorageEngineBuilder;
 use crate::{ServerControl, SimulatedDisk};
 
+/// The subdirectory in which [`InDirectory`] opens its store.
+pub(crate) const STORE: &str = "store";
+
 /// The guarantees that a backend does not provide, and how to reach its server. Pass the implementing type to
 /// [`backend_tests!`](crate::backend_tests).
 ///
@@ -32,6 +35,9 @@ pub trait Exceptions: Send + Sync + 'static {
     /// The options of the backend under test, which `backend_tests!` sets.
     #[doc(hidden)]
     const DECLARED_OPTIONS: Option<&'static [BackendOption]> = None;
+    /// The functions of the backend under test, which `backend_tests!` sets.
+    #[doc(hidden)]
+    const UNDER_TEST: Option<crate::backend::UnderTest> = None;
 
     /// See [`StorageEngineBuilder::crash_server`].
     ///
@@ -123,11 +129,11 @@ impl<B: Exceptions> InDirectory<B> {
     #[must_use]
     pub fn new() -> Self {
         let dir = tempfile::tempdir().expect("cannot create a temporary directory for the test");
-        Self { place: dir.path().join("store"), _own: Some(dir), _backend: PhantomData }
+        Self { place: dir.path().join(STORE), _own: Some(dir), _backend: PhantomData }
     }
 
     fn below(dir: &Path) -> Self {
-        Self { place: dir.join("store"), _own: None, _backend: PhantomData }
+        Self { place: dir.join(STORE), _own: None, _backend: PhantomData }
     }
 
     /// Returns the store's directory, which may not exist yet.
@@ -161,6 +167,10 @@ macro_rules! answers_of_the_backend {
 
         fn declared_options(&self) -> Option<(&'static [BackendOption], BackendOptions)> {
             B::DECLARED_OPTIONS.map(|declared| (declared, B::backend_options()))
+        }
+
+        fn backend_under_test(&self) -> Option<crate::backend::UnderTest> {
+            B::UNDER_TEST
         }
 
         fn tells_torn_tail_from_damage(&self) -> bool {

@@ -23,9 +23,9 @@ pub use directory::Exceptions;
 pub use entries::create_test_entry;
 pub use performance::time_appends;
 pub use server::control::ServerControl;
-pub use server::proxy::proxied;
 #[cfg(unix)]
 pub use server::proxy::proxied_socket;
+pub use server::proxy::{call_timeout, proxied};
 pub use snapshot_matrix::{content_digest, snapshot_matrix};
 pub(crate) use suite::__laws;
 pub use suite::law::{LawResult, Outcome, Violation, run_as_test};

@@ -116,7 +116,7 @@ pub(crate) async fn moved<S: Subject>(root: S) -> LawResult {
         record the path, or derive the name of the data from it");
     let io = |doing: &str, result: std::io::Result<()>| why.ok(doing, result.map_err(Error::from));
     let scratch = why.ok("creating a temporary directory", in_memory().map_err(Error::from))?;
-    // A store may discard the data that it creates in a command's working directory, but not the data that is copied there.
+    // A store must not conclude from its path that its data is temporary.
     let [first, renamed, copied] =
         ["first", "renamed", ".d-engine-scratch-0/copied"].map(|name| scratch.path().join(name));
     io("creating a directory", fs::create_dir(&first))?;

@@ -1,6 +1,6 @@
 //! A store in a temporary directory, used the way a node uses it. Every call is checked for a hang, a wrong result and leaked data.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -28,6 +28,8 @@ pub(super) struct Handle<'a> {
     pub(super) when: String,
     /// How long calls are retried.
     pub(super) patience: Duration,
+    /// Whether the next open is read-only, which requires a backend.
+    pub(super) is_read_only: bool,
 }
 
 /// The kind of error that a situation requires.
@@ -59,6 +61,7 @@ impl<'a> Handle<'a> {
             state: State::default(),
             when: "in a new store".into(),
             patience: SILENCE_MAX,
+            is_read_only: false,
         })
     }
 
@@ -89,6 +92,20 @@ impl<'a> Handle<'a> {
         Ok(copy)
     }
 
+    /// Opens a copy of the directory read-only.
+    pub(super) fn reader(&self) -> Checked<Self> {
+        let mut reader = self.copy()?;
+        reader.is_read_only = true;
+        reader.when = "in a copy of the directory that is opened read-only".into();
+        reader.open()?;
+        Ok(reader)
+    }
+
+    /// Returns the directory that a backend receives.
+    pub(super) fn store_dir(&self) -> PathBuf {
+        self.dir().join(crate::directory::STORE)
+    }
+
     pub(super) fn dir(&self) -> &Path {
         self.dir.path()
     }
@@ -104,7 +121,11 @@ impl<'a> Handle<'a> {
     /// Closes the store, and tries once to open it.
     pub(super) fn try_open(&mut self) -> Checked<Result<()>> {
         self.close();
-        let opened = wait(self.rig.opener.open_in(self.dir())).map(|store| self.store = Some(store));
+        let opened = match self.rig.backend.filter(|_| self.is_read_only) {
+            Some(backend) => (backend.open)(&self.store_dir(), &(backend.options)().read_only()),
+            None => wait(self.rig.opener.open_in(self.dir())),
+        };
+        let opened = opened.map(|store| self.store = Some(store));
         self.without_data("opening the store", opened)
     }
 

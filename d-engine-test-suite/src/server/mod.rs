@@ -4,12 +4,14 @@
 
 pub(crate) mod client;
 pub(crate) mod control;
+pub(crate) mod discards;
 mod handle;
 pub(crate) mod losses;
 pub(crate) mod network;
 pub(crate) mod outages;
 pub(crate) mod owners;
 pub(crate) mod proxy;
+pub(crate) mod readers;
 pub(crate) mod refusals;
 pub(crate) mod rig;
 pub(crate) mod store;
@@ -72,6 +74,18 @@ macro_rules! server_laws {
             /// `get_many` and `get_entries` need fewer round trips than they return items.
             bulk_reads_share_round_trips = network::round_trips,
                 "a node reads many keys or entries for each batch, and the default `get_many` sends one request per key";
+            /// A store that is opened read-only shows the flushed data, refuses writes, creates nothing, and leaves its owner working.
+            a_read_only_open_changes_nothing = readers::harmless,
+                "`log check` and `snapshot save --dir` may be given a copy of a running member's directory";
+            /// While its owner writes, a read-only store keeps showing the same data, or fails with `Locked`.
+            a_read_only_store_shows_one_state = readers::consistent,
+                "an archive is read in many calls, and must not mix the states of different moments";
+            /// Stores are named, listed and attached consistently, and a discarded one is gone while the others are intact.
+            a_discard_removes_only_its_store = discards::exact,
+                "`store prune` discards the listed stores that no directory names, while other nodes use the server";
+            /// A discard that loses its connection leaves the store complete, gone or listed as half discarded, and can be repeated.
+            an_interrupted_discard_can_be_finished = discards::interrupted,
+                "a part of a store must never be taken for its data, and must not stay on the server for ever";
         }
     };
     ($builder:ident: $($(#[$doc:meta])* $law:ident = $module:ident::$check:ident, $why:literal;)*) => {

@@ -12,7 +12,7 @@ use crate::model::{Checked, is_quick};
 use crate::suite::law::{Early, held, not_checked, panicked};
 
 /// Only the first requests of a call are disturbed, in case a store sends others in the background.
-const REQUESTS_MAX: usize = 24;
+pub(super) const REQUESTS_MAX: usize = 24;
 
 /// The result of a call for which a fault was armed.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub(crate) fn stalled(rig: &Rig<'_>) -> Verdict {
     let runtime = tokio::runtime::Handle::current();
     let stall = |method| {
         let _runtime = runtime.enter();
-        at_request(rig, &Proxy::start(), method, Fault::LateResponse, 0)
+        at_request(rig, &Proxy::with_short_timeouts(), method, Fault::LateResponse, 0)
     };
     let calls: Checked<Vec<_>> = std::thread::scope(|scope| {
         let threads: Vec<_> = sample(rig).map(|method| scope.spawn(move || stall(method))).collect();
@@ -69,7 +69,9 @@ pub(crate) fn stalled(rig: &Rig<'_>) -> Verdict {
     if calls?.contains(&Call::Failed) {
         return held();
     }
-    not_checked(format!("no call timed out within {STALL_MAX:?}; if the store has a timeout, shorten it for the tests"))
+    not_checked(format!(
+        "no call timed out within {STALL_MAX:?}; if the store has a timeout, pass it through `call_timeout()`"
+    ))
 }
 
 /// Cuts each atomic write of many items in its middle and near its end, where a store that splits it has committed a part.
@@ -196,7 +198,7 @@ pub(crate) fn round_trips(rig: &Rig<'_>) -> Verdict {
 }
 
 /// Starts the proxy, and checks that the stores connect through it.
-fn start(rig: &Rig<'_>) -> Result<Proxy, Early> {
+pub(super) fn start(rig: &Rig<'_>) -> Result<Proxy, Early> {
     let proxy = Proxy::start();
     if proxy.count_round_trips(|| Handle::filled(rig).map(drop))? == 0 {
         return Err(not_checked("pass the server's address through `proxied()` whenever a store is opened").into());

@@ -10,7 +10,7 @@ use crate::crash::files::files_below;
 use crate::model::Checked;
 use crate::suite::law::{Why, held, not_checked};
 
-const NO_COPY: &str = "this law copies a locked file, which requires Unix";
+pub(super) const NO_COPY: &str = "this law copies a locked file, which requires Unix";
 
 pub(crate) fn copied(rig: &Rig<'_>) -> Verdict {
     if cfg!(windows) {

@@ -21,6 +21,8 @@ use crate::model::Checked;
 const DELAY_MAX: Duration = Duration::from_secs(2);
 /// A late response is delivered after this time at the latest, because the store may have no timeout.
 pub(super) const STALL_MAX: Duration = Duration::from_secs(7);
+/// A timeout that expires before [`STALL_MAX`].
+const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for the server's reaction to the last request of a connection. Part of a request gets no response.
 const REACTION_MAX: Duration = Duration::from_millis(500);
 /// Lets the responses to pipelined requests accumulate, so that they count as one round trip.
@@ -54,6 +56,16 @@ pub fn proxied(server: SocketAddr) -> io::Result<SocketAddr> {
         Ok(streams)
     });
     Ok(address)
+}
+
+/// Returns the timeout that a store under test should use for its calls.
+///
+/// This is `usual`, which must leave time for the largest reads and writes, except in the law that waits for a timeout. Call it where
+/// you call [`proxied`].
+pub fn call_timeout(usual: Duration) -> Duration {
+    let is_short =
+        CURRENT.with_borrow(|proxy| proxy.as_ref().is_some_and(|proxy| lock(&proxy.state).has_short_timeouts));
+    if is_short { usual.min(SHORT_TIMEOUT) } else { usual }
 }
 
 /// Like [`proxied`], for a Unix socket. The proxy's socket has the same file name, in a private directory.
@@ -128,6 +140,7 @@ struct State {
     is_holding: bool,
     requests: usize,
     round_trips: Option<u64>,
+    has_short_timeouts: bool,
     is_stopped: bool,
 }
 
@@ -136,6 +149,12 @@ impl Proxy {
         let shared = Arc::<Shared>::default();
         CURRENT.set(Some(Arc::clone(&shared)));
         Self(shared)
+    }
+
+    pub(super) fn with_short_timeouts() -> Self {
+        let proxy = Self::start();
+        lock(&proxy.0.state).has_short_timeouts = true;
+        proxy
     }
 
     pub(super) fn arm(&self, fault: Fault, request: usize) {
@@ -306,4 +325,17 @@ fn receive(stream: &mut dyn Read) -> io::Result<Vec<u8>> {
     let count = stream.read(&mut bytes)?;
     bytes.truncate(count);
     if count == 0 { Err(ErrorKind::UnexpectedEof.into()) } else { Ok(bytes) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_law_that_waits_for_a_timeout_shortens_it() {
+        let usual = Duration::from_secs(60);
+        let under = |_proxy: Proxy| call_timeout(usual);
+        assert!(under(Proxy::with_short_timeouts()) < STALL_MAX);
+        assert_eq!([call_timeout(usual), under(Proxy::start())], [usual; 2]);
+    }
 }

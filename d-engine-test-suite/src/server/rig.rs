@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use async_trait::async_trait;
-use d_engine_core::{BackendOption, BackendOptions, Error, Result};
+use d_engine_core::{BackendOption, BackendOptions, Error, RemoteStores, Result, StoreLocation};
 use tokio::runtime::Handle;
 
 use super::control::ServerControl;
@@ -34,8 +34,17 @@ pub(crate) struct Rig<'a> {
     pub(crate) control: Option<Box<dyn ServerControl>>,
     /// Present if the store belongs to a `Backend`.
     pub(crate) options: Option<(&'static [BackendOption], BackendOptions)>,
+    pub(crate) backend: Option<BackendStore>,
     pub(crate) survives_power_loss: bool,
     pub(crate) refuses_cleanly_when_full: bool,
+}
+
+/// The functions of a `Backend` for one of its stores.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct BackendStore {
+    pub(crate) location: fn() -> StoreLocation,
+    pub(crate) options: fn() -> BackendOptions,
+    pub(crate) open: fn(&Path, &BackendOptions) -> Result<Store>,
 }
 
 #[async_trait(?Send)]
@@ -65,6 +74,21 @@ impl Rig<'_> {
 
     pub(super) fn control(&self) -> Result<&dyn ServerControl, Early> {
         self.control.as_deref().ok_or_else(|| not_checked(NO_CONTROL).into())
+    }
+
+    /// Returns the backend's remote stores, and options that use this thread's proxy, if it has one.
+    pub(super) fn remote(&self) -> Result<(&'static dyn RemoteStores, BackendOptions), Early> {
+        if cfg!(windows) {
+            return Err(not_checked(super::owners::NO_COPY).into());
+        }
+        match self.backend.map(|backend| ((backend.location)(), (backend.options)())) {
+            Some((StoreLocation::Remote(stores), options)) => Ok((stores, options)),
+            Some((StoreLocation::Directory, _)) => {
+                let expected = "store_location() is `Remote`, because the data is outside the directory";
+                Err(self.law.why.violation(expected, "`Directory`").into())
+            }
+            _ => Err(not_checked("implement `Backend::store_location`, and use `backend_tests!`").into()),
+        }
     }
 
     /// Whether errors must be those of the manual's table. Adaptors without `server_control` may be older than the table.

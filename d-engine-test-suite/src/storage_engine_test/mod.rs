@@ -129,6 +129,10 @@ macro_rules! __storage_engine_laws {
                 a_late_response_is_discarded
                 a_large_write_is_all_or_nothing
                 bulk_reads_share_round_trips
+                a_read_only_open_changes_nothing
+                a_read_only_store_shows_one_state
+                a_discard_removes_only_its_store
+                an_interrupted_discard_can_be_finished
             }
         }
     };

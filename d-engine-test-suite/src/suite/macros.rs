@@ -159,6 +159,12 @@ macro_rules! shared_builder_methods {
             None
         }
 
+        /// Returns the functions of the backend under test.
+        #[doc(hidden)]
+        fn backend_under_test(&self) -> Option<crate::backend::UnderTest> {
+            None
+        }
+
         /// Crashes the server that holds the data, and returns once it accepts connections again. Prefer
         /// [`server_control`](Self::server_control), which replaces this method and enables more laws.
         ///

@@ -23,6 +23,8 @@ const ON_A_SERVER: &[(&str, &[&str])] = &[
     ),
     ("timeouts", &["a_late_response_is_discarded"]),
     ("round trips", &["bulk_reads_share_round_trips"]),
+    ("read-only stores", &["a_read_only_open_changes_nothing", "a_read_only_store_shows_one_state"]),
+    ("discarding stores", &["a_discard_removes_only_its_store", "an_interrupted_discard_can_be_finished"]),
 ];
 
 /// The other guarantees, each with parts of the names of its laws. Any remaining law covers normal operation.

@@ -31,6 +31,7 @@ async fn check_on_server<B: KvStoreBuilder>(builder: &B, law: ServerLaw<'_>) -> 
         crash: &|| subject.crash_server(),
         control: builder.server_control(),
         options: builder.declared_options(),
+        backend: builder.backend_under_test().map(|backend| backend.data),
         survives_power_loss: builder.survives_power_loss(),
         refuses_cleanly_when_full: builder.refuses_cleanly_when_full(),
     })

@@ -1,4 +1,4 @@
-//! Saves checkpoints, and reads them after the store has changed or has been emptied.
+//! Saves checkpoints, and reads them after the store has changed, has released another one, or has been emptied.
 
 use d_engine_core::{Error, KvView};
 use fastrand::Rng;
@@ -31,11 +31,19 @@ pub(crate) fn check(place: &dyn Place<Store>) -> Checking<'_> {
         }
         store.call(WHY, map, KvCall::Flush)?;
         saved.iter().try_for_each(|(dir, map)| expect(&store, dir, map, random))?;
+        WHY.ok("removing a checkpoint", std::fs::remove_dir_all(saved.remove(2).0).map_err(Error::from))?;
+        retain(&store, &Vec::from_iter(saved.iter().map(|(dir, _)| dir.clone())))?;
         drop(store);
         let store = place.open_empty(WHY).await?;
+        // A store must leave the checkpoints of other stores alone, whether or not it is given them.
+        retain(&store, std::slice::from_ref(&saved[0].0))?;
         saved.iter().try_for_each(|(dir, map)| expect(&store, dir, map, random))?;
         held()
     })
+}
+
+fn retain(store: &Store, kept: &[std::path::PathBuf]) -> Checked {
+    WHY.ok("Checkpoints::retain()", store.0.checkpoints().map_or(Ok(()), |checkpoints| checkpoints.retain(kept)))
 }
 
 fn expect(store: &Store, dir: &std::path::Path, map: &Map, random: &mut Rng) -> Checked {

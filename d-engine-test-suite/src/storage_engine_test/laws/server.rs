@@ -39,6 +39,7 @@ async fn check_on_server<B: StorageEngineBuilder>(builder: &B, law: ServerLaw<'_
         crash: &|| subject.crash_server(),
         control: builder.server_control(),
         options: builder.declared_options(),
+        backend: builder.backend_under_test().map(|backend| backend.log),
         survives_power_loss,
         refuses_cleanly_when_full: builder.refuses_cleanly_when_full(),
     })
