@@ -17,6 +17,8 @@ pub(crate) struct Fence {
     dir: PathBuf,
     schema: Schema,
     owner: i64,
+    /// `owner` is another handle, and this one works only until that writes.
+    is_read_only: bool,
     /// The number of the last write that was sent. A retry gets a new number.
     sent: AtomicI64,
     /// The number of the last write that is known to be committed.
@@ -30,14 +32,29 @@ impl Fence {
     pub(crate) fn claim(connection: &Connection, schema: Schema, dir: &Path) -> Result<Self> {
         let owner = random()?;
         let commits = schema.claim(connection, owner, dir)?;
-        Ok(Self {
+        Ok(Self::new(schema, dir, owner, commits))
+    }
+
+    /// Notes the current state, and leaves the schema to its owner.
+    pub(crate) fn observe(connection: &Connection, schema: Schema, dir: &Path) -> Result<Self> {
+        let (owner, commits) = schema.state(connection)?;
+        Ok(Self { is_read_only: true, ..Self::new(schema, dir, owner, commits) })
+    }
+
+    fn new(schema: Schema, dir: &Path, owner: i64, commits: i64) -> Self {
+        Self {
             dir: dir.into(),
             schema,
             owner,
+            is_read_only: false,
             sent: commits.into(),
             acknowledged: commits.into(),
             failure: OnceLock::new(),
-        })
+        }
+    }
+
+    pub(crate) fn check_writable(&self) -> Result<()> {
+        if self.is_read_only { Err(Error::unsupported("the store is open read-only")) } else { Ok(()) }
     }
 
     /// Runs `call`, unless an earlier one has failed with an error that cannot be retried.
@@ -105,7 +122,8 @@ impl Fence {
         // This check comes first, because old data also has an old owner.
         let state = rows.first().filter(|state| state.get::<_, i64>("commits") >= acknowledged);
         let state = state.ok_or_else(|| Error::backend(format!("{}: committed writes are lost", self.schema)))?;
-        if state.get::<_, i64>("owner") != self.owner {
+        let has_changed = self.is_read_only && state.get::<_, i64>("commits") != acknowledged;
+        if has_changed || state.get::<_, i64>("owner") != self.owner {
             return Err(Error::Locked { path: self.dir.display().to_string() });
         }
         Ok(state)

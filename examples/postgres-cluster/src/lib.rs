@@ -2,6 +2,7 @@
 //!
 //! `store.rs` has the SQL, `fence.rs` checks each statement, and `connection.rs` runs it from synchronous methods.
 
+mod catalog;
 mod connection;
 mod fence;
 mod pool;
@@ -11,7 +12,7 @@ mod store;
 
 use std::path::Path;
 
-use d_engine_core::{Backend, BackendOption, BackendOptions, Error, KvStorageEngine, Result};
+use d_engine_core::{Backend, BackendOption, BackendOptions, Error, KvStorageEngine, Result, StoreLocation};
 use d_engine_file::Files;
 pub use store::PostgresStore;
 
@@ -33,13 +34,20 @@ impl Backend for Postgres {
     fn open_log(dir: &Path, options: &BackendOptions) -> Result<Self::Log> {
         if uses_file_log(dir, options)? {
             Ok(KvStorageEngine::delegating_to(&Files::open_log(dir, options)?))
+        } else if options.is_read_only {
+            KvStorageEngine::read_only(Self::open_data(dir, options)?)
         } else {
             KvStorageEngine::new(Self::open_data(dir, options)?)
         }
     }
 
     fn open_data(dir: &Path, options: &BackendOptions) -> Result<PostgresStore> {
-        PostgresStore::open(dir, options.require("url")?)
+        let url = options.require("url")?;
+        if options.is_read_only { PostgresStore::open_read_only(dir, url) } else { PostgresStore::open(dir, url) }
+    }
+
+    fn store_location() -> StoreLocation {
+        StoreLocation::Remote(&catalog::Catalog)
     }
 
     fn check_options(options: &BackendOptions) -> Result<()> {

@@ -33,10 +33,19 @@ impl Schema {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             name => name?,
         };
-        match String::from_utf8_lossy(&name).trim().strip_prefix(PREFIX).map(str::parse) {
-            Some(Ok(id @ 0..)) => Ok(Some(Self(id))),
-            _ => Err(Error::corrupt(format!("{} does not name a schema", path.display()))),
-        }
+        let schema = Self::parse(String::from_utf8_lossy(&name).trim());
+        schema.map(Some).ok_or_else(|| Error::corrupt(format!("{} does not name a schema", path.display())))
+    }
+
+    /// Accepts only the spelling that `Display` produces, so that two names never mean the same schema.
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        let schema = Self(name.strip_prefix(PREFIX)?.parse().ok()?);
+        (schema.0 >= 0 && schema.to_string() == name).then_some(schema)
+    }
+
+    pub(crate) fn all(connection: &Connection) -> Result<Vec<Self>> {
+        let rows = connection.query("SELECT nspname::text FROM pg_namespace", &[])?;
+        Ok(rows.iter().filter_map(|row| Self::parse(row.get(0))).collect())
     }
 
     pub(crate) fn create(connection: &Connection) -> Result<Self> {
@@ -66,9 +75,7 @@ impl Schema {
             connection.query(&format!("SELECT WHERE {condition}"), &[]).map(|rows| !rows.is_empty())
         };
         connection.execute(BEGIN)?;
-        if holds(format!("to_regnamespace('{self}') IS NULL"))? {
-            return Err(Error::invalid(format!("the database has no schema {self}; check storage.options.url")));
-        }
+        self.check_exists(connection)?;
         // Version 0.3.3 cannot be fenced, but holds this lock while it runs.
         if !holds(format!("pg_try_advisory_xact_lock_shared({})", self.0))? {
             return Err(Error::Locked { path: dir.display().to_string() });
@@ -88,8 +95,23 @@ impl Schema {
         Ok(state.get("commits"))
     }
 
+    /// Returns the current owner and the number of the last commit.
+    pub(crate) fn state(self, connection: &Connection) -> Result<(i64, i64)> {
+        self.check_exists(connection)?;
+        let state = connection.query(&format!("TABLE {self}.state"), &[])?.pop();
+        let state = state.ok_or_else(|| Error::corrupt(format!("{self}.state is empty")))?;
+        Ok((state.get("owner"), state.get("commits")))
+    }
+
+    fn check_exists(self, connection: &Connection) -> Result<()> {
+        if connection.query(&format!("SELECT WHERE to_regnamespace('{self}') IS NOT NULL"), &[])?.is_empty() {
+            return Err(Error::invalid(format!("the database has no schema {self}; check storage.options.url")));
+        }
+        Ok(())
+    }
+
     pub(crate) fn remove(self, connection: &Connection) -> Result<()> {
-        connection.execute(&format!("{BEGIN}; DROP SCHEMA {self} CASCADE; COMMIT"))
+        connection.execute(&format!("{BEGIN}; SELECT {DURABLE}; DROP SCHEMA IF EXISTS {self} CASCADE; COMMIT"))
     }
 }
 

@@ -25,8 +25,6 @@ pub struct PostgresStore {
     pool: Pool,
     schema: Schema,
     fence: Fence,
-    /// No file names the schema, and it is dropped with this handle.
-    is_temporary: bool,
     _lock: FileLock,
 }
 
@@ -40,13 +38,24 @@ impl PostgresStore {
         create_durably(dir)?;
         let _lock = FileLock::of_directory(dir)?;
         let existing = Schema::load(dir)?;
-        let is_temporary = existing.is_none() && is_scratch(dir);
         let schema = existing.map_or_else(|| pool.with_writer(Schema::create), Ok)?;
-        if existing.is_none() && !is_temporary {
+        if existing.is_none() {
             schema.save(dir).map_err(|error| Error::refused("saving the schema's name", error))?;
         }
         let fence = pool.with_writer(|connection| Fence::claim(connection, schema, dir))?;
-        Ok(Self { pool, schema, fence, is_temporary, _lock })
+        Ok(Self { pool, schema, fence, _lock })
+    }
+
+    /// Opens the schema that `dir` names, without changing it. Once its owner writes, every read fails with `Locked`.
+    ///
+    /// # Errors
+    /// Returns the errors of [`open`](Self::open), and `Invalid` if `dir` names no schema.
+    pub fn open_read_only(dir: &Path, url: &str) -> Result<Self> {
+        let pool = Pool::new(url)?;
+        let schema = Schema::load(dir)?.ok_or_else(|| Error::invalid(format!("{} names no schema", dir.display())))?;
+        let _lock = FileLock::of_directory(dir)?;
+        let fence = pool.with_reader(|connection| Fence::observe(connection, schema, dir))?;
+        Ok(Self { pool, schema, fence, _lock })
     }
 
     fn read(&self, select: &str, order: &str, parameters: &Parameters<'_>) -> Result<Vec<(Bytes, Bytes)>> {
@@ -57,6 +66,7 @@ impl PostgresStore {
     }
 
     fn with_writer<T>(&self, work: impl FnOnce(&Connection) -> Result<T>) -> Result<T> {
+        self.fence.check_writable()?;
         self.fence.unless_failed(|| self.pool.with_writer(work))
     }
 
@@ -178,21 +188,6 @@ impl KvStore for PostgresStore {
     fn store_limits(&self) -> StoreLimits {
         StoreLimits::FULL.with_key_bytes(KEY_BYTES_MAX)
     }
-}
-
-impl Drop for PostgresStore {
-    fn drop(&mut self) {
-        if self.is_temporary {
-            // A failure only leaves an unused schema behind.
-            let _ = self.pool.with_writer(|connection| self.schema.remove(connection));
-        }
-    }
-}
-
-/// Returns whether `dir` is in the working directory of a command such as `backup verify`, which discards the stores that it creates.
-fn is_scratch(dir: &Path) -> bool {
-    let working_dir = dir.ancestors().nth(2).and_then(Path::file_name);
-    working_dir.is_some_and(|name| name.to_string_lossy().starts_with(".d-engine-scratch-"))
 }
 
 fn next_part(pairs: impl Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<WriteBatch> {
