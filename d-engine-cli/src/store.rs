@@ -188,7 +188,7 @@ fn by_contents(remote: &Remote, name: &str, own: u128) -> Result<Verdict, Failur
     Ok(match remote.cluster_of(name, &dir) {
         Ok(Some(cluster)) if cluster == own => Verdict::Unused,
         Ok(Some(cluster)) => Verdict::Foreign { cluster },
-        Ok(None) => Verdict::Unknown { why: "it records no cluster".to_owned() },
+        Ok(None) => Verdict::Unknown { why: "it has no readable cluster ID".to_owned() },
         Err(d_engine::Error::Locked { .. }) => Verdict::Unknown { why: "another process is writing to it".to_owned() },
         Err(error) if error.is_unavailable() => return Err(Failure::new(error).next(EXPLAIN_OPTIONS)),
         Err(error) => Verdict::Unknown { why: error.to_string() },

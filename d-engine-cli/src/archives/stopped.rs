@@ -79,7 +79,15 @@ pub(super) async fn open_stopped(
         }
         opened => opened,
     };
-    let survivor = opened.map_err(|error| refusal(&error))?;
+    let survivor = opened.map_err(|mut error| {
+        // A remote store names the temporary copy through which it was opened.
+        if let RebuildError::Startup(StartupError::Storage { source: Error::Locked { path }, .. }) = &mut error
+            && matches!(store_location(engine), StoreLocation::Remote(_))
+        {
+            *path = format!("a store of {}", dir.display());
+        }
+        refusal(&error)
+    })?;
     if let Some(Salvaged { is_store_behind: true, last, .. }) = survivor.salvaged()
         && may_use_server(engine)
         && !salvage.allow_lost_store
