@@ -89,7 +89,12 @@ fn no_marker_escapes(source: &str) {
         check_log(&node.printed());
         node.kill();
     }
-    check_log(&text(site.command("snapshot save archive --dir data").output().unwrap().into()));
+    for line in ["log check data", "snapshot save archive --dir data"] {
+        let output = site.command(line).output().unwrap();
+        // This backend does not declare where its stores are.
+        assert!(output.stderr.starts_with(b"warning: the talkative engine cannot open its stores read-only"), "{line}");
+        check_log(&text(output.into()));
+    }
     check_files(&site.dir.path().join("data"));
 }
 

@@ -11,6 +11,7 @@ mod external;
 mod fault;
 mod in_memory;
 mod minimal_machines;
+mod remote_checkpoints;
 mod toy_dir;
 mod toy_disk;
 mod toy_file;

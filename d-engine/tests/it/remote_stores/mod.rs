@@ -1,5 +1,6 @@
 //! Nodes on stores that are slow, hang, or fail for a while. Each test has one worker, which no store may block.
 
+mod discards;
 mod handover;
 mod server;
 

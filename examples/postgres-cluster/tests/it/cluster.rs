@@ -12,8 +12,8 @@ use three_nodes::write_through;
 
 use crate::assert_schemas;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_postgres-cluster");
-const URL: &str = "D_ENGINE__STORAGE__OPTIONS__URL";
+pub(super) const PROGRAM: &str = env!("CARGO_BIN_EXE_postgres-cluster");
+pub(super) const URL: &str = "D_ENGINE__STORAGE__OPTIONS__URL";
 
 fn start(dir: &Path, server: &Server, flags: &[&str]) -> (LocalCluster, Client) {
     let mut cluster = LocalCluster::new(dir, 3).unwrap();
@@ -168,7 +168,7 @@ async fn a_snapshot_is_salvaged_when_its_server_is_gone() {
     }
 }
 
-async fn start_alone(server: &Server, dir: &Path, log: &str) -> d_engine::Node {
+pub(super) async fn start_alone(server: &Server, dir: &Path, log: &str) -> d_engine::Node {
     let config = d_engine::NodeConfig::for_dir(dir).backend_option("url", server.url()).backend_option("log", log);
     let builder = d_engine::Node::builder(config.request_timeout_ms(60_000));
     let node = builder.backend::<postgres_cluster::Postgres>().start().await.unwrap();
@@ -183,7 +183,7 @@ async fn a_salvage_drops_its_own_schemas_and_keeps_those_of_the_node() {
         let parent = tempfile::tempdir().unwrap();
         let dir = parent.path().join("node");
         let node = start_alone(&server, &dir, log).await;
-        // These commands open copies of the stores, which would fence a running node.
+        // The files of a running node may be incomplete.
         for arguments in ["log check node", "snapshot save --dir node archive"] {
             let mut command = Command::new(PROGRAM);
             command.current_dir(parent.path()).env(URL, server.url()).args(arguments.split(' '));

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod cleanup;
 mod cluster;
 mod laws;
 mod released;

@@ -1,0 +1,158 @@
+//! Commands that only read leave the schemas alone, and `store prune` drops only those that nothing needs.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use d_engine::Client;
+use d_engine_core::directory::copy_dir;
+use d_engine_harness::processes::{LocalCluster, log_tails};
+use postgres_cluster::server::Server;
+use three_nodes::write_through;
+
+use crate::cluster::{PROGRAM, URL, start_alone};
+use crate::{assert_schemas, sql};
+
+/// Returns the command's output, or its errors if it fails.
+fn run(url: &str, dir: &Path, arguments: &str) -> Result<String, String> {
+    let output = Command::new(PROGRAM).current_dir(dir).env(URL, url).args(arguments.split(' ')).output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}
+
+fn schema(store: &Path) -> String {
+    fs::read_to_string(store.join("SCHEMA")).unwrap().trim().to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reading_a_copy_writes_nothing_and_leaves_the_node_running() {
+    for (log, schemas) in [("postgres", 2), ("file", 1)] {
+        let server = Server::start().unwrap();
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path();
+        let node = start_alone(&server, &dir.join("node"), log).await;
+        node.put("early", "x").await.unwrap();
+        node.shutdown().await.unwrap();
+        copy_dir(&dir.join("node"), &dir.join("copy")).unwrap();
+        let node = start_alone(&server, &dir.join("node"), log).await;
+
+        sql(&server, "CREATE ROLE reader LOGIN IN ROLE pg_read_all_data");
+        let reader = server.url().replace("user=postgres", "user=reader dbname=postgres");
+        for arguments in ["log inspect copy", "log check copy", "snapshot save --dir copy archive"] {
+            run(&reader, dir, arguments).unwrap();
+        }
+        assert!(run(&reader, dir, "recover --force-new-cluster copy").unwrap_err().contains("confirmation"));
+        // A log in files is now behind the store, so the copy is salvaged.
+        node.put("late", "x").await.unwrap();
+        run(&server.url(), dir, "snapshot save --dir copy later").unwrap();
+        node.put("last", "x").await.unwrap();
+        assert_schemas(&server, schemas);
+
+        for (archive, key) in [("archive", "early"), ("later", "late")] {
+            run(
+                &server.url(),
+                dir,
+                &format!("snapshot restore {archive} --dir {key} --node-id 1 --members 1=127.0.0.1:1"),
+            )
+            .unwrap();
+            assert!(start_alone(&server, &dir.join(key), "postgres").await.get(key).await.unwrap().value.is_some());
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_behind_the_purged_log_is_salvaged_without_being_rebuilt() {
+    let server = Server::start().unwrap();
+    let parent = tempfile::tempdir().unwrap();
+    let dir = parent.path();
+    let node = start_alone(&server, &dir.join("node"), "file").await;
+    node.put("key", "x").await.unwrap();
+    node.shutdown().await.unwrap();
+    // A recovery purges the log.
+    run(&server.url(), dir, "recover --force-new-cluster node --yes").unwrap();
+    let table = format!("{}.pairs", schema(&dir.join("node/kv")));
+    sql(&server, &format!("TRUNCATE {table}"));
+    run(&server.url(), dir, "snapshot save --dir node archive").unwrap();
+    sql(&server, &format!("DO $$ BEGIN ASSERT NOT EXISTS (TABLE {table}); END $$"));
+    assert_schemas(&server, 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_five_replacements_a_prune_leaves_only_the_stores_that_are_needed() {
+    let server = Server::start().unwrap();
+    let parent = tempfile::tempdir().unwrap();
+    let dir = parent.path();
+    let stranger = start_alone(&server, &dir.join("stranger"), "postgres").await;
+    stranger.put("key", "x").await.unwrap();
+
+    let mut cluster = LocalCluster::new(dir, 3).unwrap();
+    let start = |cluster: &mut LocalCluster, id| {
+        let mut serve = cluster.serve(PROGRAM.as_ref(), id, false);
+        serve.env(URL, server.url()).arg("--set=repair.automatic=true");
+        cluster.start(id, serve).unwrap();
+    };
+    (1..=3).for_each(|id| start(&mut cluster, id));
+    let client = Client::new(cluster.addresses()).unwrap();
+    let endpoints = cluster.addresses().join(",");
+    let prune = |flags: &str| {
+        run(&server.url(), dir, &format!("store prune -o plain --timeout 20 --endpoints {endpoints}{flags}"))
+    };
+    write_through(&client, "key", "x").await.unwrap();
+    until_healthy(&client, dir).await;
+    copy_dir(&cluster.data(1), &dir.join("copy")).unwrap();
+
+    // Four disks are lost, and one repair sets both stores aside.
+    for (id, is_lost) in [(1, true), (2, true), (3, true), (1, true), (2, false)] {
+        cluster.kill(id).unwrap();
+        if is_lost {
+            cluster.wipe(id).unwrap();
+        } else {
+            assert!(prune(" --yes").unwrap_err().contains("which stores node 2 needs"));
+            let log = schema(&cluster.data(id).join("log"));
+            sql(&server, &format!("UPDATE {log}.pairs SET value = 'damaged' WHERE key = 'hard state'"));
+        }
+        start(&mut cluster, id);
+        until_healthy(&client, dir).await;
+    }
+    assert_eq!(prune("").unwrap().matches("\tunused\t").count(), 8);
+    let live = schema(&cluster.data(3).join("kv"));
+    // An open store is needed even if its name is lost.
+    fs::remove_file(cluster.data(3).join("kv/SCHEMA")).unwrap();
+    assert!(prune(&format!(" --yes --also {live}")).unwrap_err().contains("node 3 needs"));
+    assert!(prune(" --yes --keep missing").unwrap_err().contains("missing"));
+    assert_schemas(&server, 18);
+
+    prune(" --yes --keep copy").unwrap();
+    assert_schemas(&server, 12);
+    run(&server.url(), dir, "log check copy").unwrap();
+
+    fs::remove_dir_all(cluster.data(2).join("damaged")).unwrap();
+    let listing = prune(" --yes").unwrap();
+    assert_schemas(&server, 9);
+    // The damaged log no longer shows whose it is.
+    let (unreadable, _) = listing.lines().find_map(|line| line.split_once("\tunknown\t")).unwrap();
+    prune(&format!(" --yes --also {unreadable}")).unwrap();
+    assert_schemas(&server, 8);
+    stranger.put("key", "y").await.unwrap();
+    write_through(&client, "key", "y").await.unwrap();
+    run(&server.url(), dir, &format!("verify --endpoints {endpoints}")).unwrap();
+}
+
+/// Waits until each of three voters runs on its registered directory, and has applied a write.
+async fn until_healthy(client: &Client, dir: &Path) {
+    let check = async || {
+        let members = client.confirmed_status().await.ok()?.members;
+        for member in &members {
+            let status = client.status_of(&member.address).await.ok()?;
+            (member.kind == "voter" && status.incarnation == member.incarnation).then_some(())?;
+            Client::new([member.address.clone()]).ok()?.get_local("key").await.ok()?.value?;
+        }
+        Some(members.len())
+    };
+    let started = Instant::now();
+    while check().await != Some(3) {
+        assert!(started.elapsed() < Duration::from_secs(120), "{}", log_tails(dir));
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
