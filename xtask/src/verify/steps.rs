@@ -459,6 +459,32 @@ pub(super) const STEPS: &[Step] = &[
         Tests(concat!("--locked -p unify-features -p postgres-cluster --features=postgres-cluster/backup", timed!())),
     )
     .with(POSTGRES),
+    step(
+        Postgres,
+        "postgres-build",
+        "the example and the accident test build",
+        Cargo(
+            "build --locked -p unify-features -p postgres-cluster -p d-engine-chaos --features=postgres-cluster/backup \
+             --lib --bins --examples",
+        ),
+    ),
+    Step {
+        needs: &["postgres-build"],
+        ..step(
+            Postgres,
+            "postgres-accidents",
+            "reading copies and pruning stores harms no member on PostgreSQL",
+            // Programs run in `target/verify/run`. A repair would replace the member whose volume is missing, and after a prune,
+            // that volume needs an operator (docs/storage.md).
+            Programs(&[
+                "examples/with_postgres ../../debug/chaos --json --program=../../debug/postgres-cluster --repair=on \
+                 --accidents=housekeeping@leader,housekeeping@leader+emptied@follower",
+                "examples/with_postgres ../../debug/chaos --json --program=../../debug/postgres-cluster --repair=off \
+                 --accidents=housekeeping@leader+missing-volume@follower",
+            ]),
+        )
+    }
+    .with(POSTGRES),
     step(Postgres, "postgres-mutants", "the laws catch each mistake made in the example", Xtask("postgres-mutants"))
         .with(POSTGRES),
     step(Postgres, "adaptors", "a third crate uses two adaptors from git and from packages", Xtask("package --adaptors"))

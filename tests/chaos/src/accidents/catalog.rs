@@ -5,6 +5,7 @@
 use std::io;
 use std::time::Duration;
 
+use super::housekeeping;
 use super::local_snapshots;
 use super::machine::Machine;
 use super::scripts;
@@ -97,6 +98,7 @@ pub(super) const ACCIDENTS: &[Accident] = &[
         needs_ballast: true,
         ..PLAIN
     },
+    Accident { name: "housekeeping", begin: All(housekeeping::read_copies), end: All(housekeeping::prune), ..PLAIN },
     Accident { name: "removed-address", begin: All(scripts::write_past_removed_node), ..PLAIN },
     Accident { name: "join", begin: All(scripts::begin_join), adds_node: true, needs_ballast: true, ..PLAIN },
     Accident {

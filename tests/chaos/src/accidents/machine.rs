@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use d_engine_core::directory::copy_dir;
 use d_engine_harness::processes::{Lifetime, Process};
 
-use super::rig::Rig;
+use super::rig::{Rig, storage_options};
 use super::tmpfs::Tmpfs;
 use crate::network::{self, Id};
 use crate::nodes::with_memory_limit;
@@ -104,7 +104,7 @@ impl Machine {
         if let Some(mib) = self.memory_mib {
             command = with_memory_limit(&command, mib);
         }
-        self.switches.preload(command.env_clear(), &self.disk());
+        self.switches.preload(command.env_clear().envs(storage_options()), &self.disk());
         command.env("CHAOS_ADDRESS", network::machine_address(self.number).to_string());
         command
     }

@@ -9,6 +9,7 @@ mod catalog;
 mod checks;
 mod clients;
 mod findings;
+mod housekeeping;
 mod ledger;
 pub(crate) mod life;
 mod limits;

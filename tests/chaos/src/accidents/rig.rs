@@ -1,5 +1,6 @@
 //! What all trials of a run share.
 
+use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -32,4 +33,9 @@ impl Rig {
         let has_identity_file = String::from_utf8_lossy(&keys.stdout).contains("`identity_file`");
         Ok(Self { program, has_identity_file, backs_up, guard, runtime: Handle::current(), directory })
     }
+}
+
+/// The variables that tell a program's backend where its server is. The rest of the environment is not passed on.
+pub(super) fn storage_options() -> impl Iterator<Item = (OsString, OsString)> {
+    std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"D_ENGINE__STORAGE__OPTIONS__"))
 }

@@ -17,7 +17,7 @@ use super::clients::{self, Clients};
 use super::findings::{Findings, Rule};
 use super::ledger::Ledger;
 use super::machine::Machine;
-use super::rig::Rig;
+use super::rig::{Rig, storage_options};
 use crate::network::{Id, Network};
 use crate::shim::{MEMBERS, Switch};
 
@@ -268,7 +268,7 @@ impl<'a> Site<'a> {
     pub(super) fn run(&self, arguments: &[&str], endpoints: &str) -> io::Result<(bool, String)> {
         let mut command = Command::new(&self.rig.program);
         command.args(arguments).args(["--endpoints", endpoints]).stdin(Stdio::null());
-        command.env_clear().env("D_ENGINE_TOKEN", self.admin.reveal());
+        command.env_clear().envs(storage_options()).env("D_ENGINE_TOKEN", self.admin.reveal());
         self.machines[&1].switches.preload(&mut command, &self.directory.join("client"));
         let output = command.output()?;
         Ok((output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()))
