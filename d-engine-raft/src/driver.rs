@@ -251,6 +251,12 @@ impl Driver {
         self.raft.has_lost_entries
     }
 
+    /// Whether this node has failed because its leader lacks entries that it has committed. Its data must then be kept, and it must
+    /// not participate after a restart either.
+    pub fn is_ahead_of_leader(&self) -> bool {
+        self.raft.is_ahead
+    }
+
     /// The commit index and the expiry of the leader lease, which in-process readers rely on. Publish them before
     /// performing any command from [`Driver::poll`].
     pub fn read_point(&self) -> (u64, Option<Duration>) {

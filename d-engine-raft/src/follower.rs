@@ -20,6 +20,9 @@ impl Raft {
         if !append.is_well_formed() || is_of_the_future || !append.entries.iter().all(is_readable) {
             return self.bad_message(Bad::Malformed);
         }
+        if let Some(conflict) = self.conflict_with_append(&append) {
+            return self.stop_as_ahead(from, term, &conflict);
+        }
         self.hear_leader(from);
         self.announced_commit = self.announced_commit.max(append.commit);
         self.leader_session = session;
@@ -40,8 +43,7 @@ impl Raft {
                 let beyond = self.config.breaks(Mutant::CommitBeyondMessageEnd);
                 self.follow_commit(commit.min(if beyond { self.log.last().index } else { matched }));
             }
-            Err(Refusal::Mismatch { prev, hint }) => self.send(from, reply(AppendOutcome::Rejected { prev, hint })),
-            Err(Refusal::Fork(why)) => self.fail(why),
+            Err(Mismatch { prev, hint }) => self.send(from, reply(AppendOutcome::Rejected { prev, hint })),
         }
     }
 
@@ -88,7 +90,7 @@ impl Raft {
     }
 
     /// Makes the log match the message, and returns the message's last index.
-    fn take_entries(&mut self, append: Append) -> Result<u64, Refusal> {
+    fn take_entries(&mut self, append: Append) -> Result<u64, Mismatch> {
         let (end, prev) = (append.end(), append.prev);
         let purged = self.log.purged();
         if end <= purged.index {
@@ -98,16 +100,7 @@ impl Raft {
             self.config.breaks(Mutant::AppendWithoutConsistencyCheck) && prev.index <= self.log.last().index;
         if prev.index >= purged.index && self.log.term_at(prev.index) != Some(prev.term) && !skip_check {
             let hint = self.log.newest_at_most(prev.index, prev.term);
-            return Err(Refusal::Mismatch { prev: prev.index, hint });
-        }
-        let at_boundary = append.entries.iter().find(|entry| entry.index == purged.index);
-        if let Some(entry) = at_boundary.filter(|entry| entry.term != purged.term) {
-            return Err(Refusal::Fork(format!(
-                "the logs have diverged: the leader of term {} has entry {}, which conflicts with this node's last \
-                 purged entry, {purged}. Stop the cluster and compare the logs",
-                self.term,
-                entry.id()
-            )));
+            return Err(Mismatch { prev: prev.index, hint });
         }
         let mut entries = append.entries;
         let present = entries
@@ -116,11 +109,11 @@ impl Raft {
         let present = present.count();
         entries.drain(..present);
         if let Some(first) = entries.first().filter(|first| first.index <= self.log.last().index) {
-            self.replace_from(first.index, append.prev)?;
+            self.replace_from(first.index);
         }
         let drops_rest = self.config.breaks(Mutant::TruncateWithoutConflict) && entries.is_empty();
         if drops_rest && end >= self.commit && end < self.log.last().index {
-            self.replace_from(end + 1, append.prev)?;
+            self.replace_from(end + 1);
         }
         for entry in entries {
             self.append_entry(entry)
@@ -133,16 +126,8 @@ impl Raft {
     }
 
     /// Truncates the log. Must only be called at an entry whose term conflicts with the leader's.
-    fn replace_from(&mut self, from: u64, prev: LogId) -> Result<(), Refusal> {
-        if from <= self.commit {
-            let commit = self.commit;
-            return Err(Refusal::Fork(format!(
-                "the logs have diverged: the leader of term {} tried to overwrite entry {from} (following entry \
-                 {prev}), but this node has committed all entries up to index {commit}. \
-                 Stop the cluster and compare the logs",
-                self.term
-            )));
-        }
+    fn replace_from(&mut self, from: u64) {
+        assert!(from > self.commit, "committed entries must not be truncated");
         let by_index = self.config.breaks(Mutant::PersistedByIndexOnly);
         let earlier = self.writes.stage_truncate(from, self.now, self.log.last().index, by_index);
         self.actions.extend(earlier.map(crate::Action::Write));
@@ -152,7 +137,6 @@ impl Raft {
             self.log.truncate(from);
         }
         self.on_membership_changed();
-        Ok(())
     }
 
     /// Acknowledges the message's last index once it is durable. Heartbeats and new confirmation rounds are echoed
@@ -194,8 +178,8 @@ fn is_readable(entry: &Entry) -> bool {
     entry.kind != EntryKind::Membership || Membership::decode(&entry.data).is_ok()
 }
 
-/// The reason why entries were not accepted.
-enum Refusal {
-    Mismatch { prev: u64, hint: LogId },
-    Fork(String),
+/// The log does not hold the entry that precedes a message's entries.
+struct Mismatch {
+    prev: u64,
+    hint: LogId,
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use d_engine_core::{LogId, Membership};
 
-use crate::{Change, Message, NodeId};
+use crate::{Change, Lineage, Message, NodeId};
 
 /// An input to the consensus core.
 #[derive(Debug, Clone)]
@@ -166,4 +166,7 @@ pub enum Input {
         /// The last entry of a durable, verified snapshot of this node's state.
         snapshot: LogId,
     },
+    /// The [`Status::lineage`](crate::Status::lineage) of an earlier run on this data directory, however old, or the default if none
+    /// was recorded. Pass it before any message or timeout. A replica that does not get it neither tracks nor announces a lineage.
+    RecordedLineage(Lineage),
 }

@@ -69,6 +69,7 @@ impl Raft {
             maker: EntryMaker::default(),
             is_retiring: false,
         }));
+        self.extend_lineage();
         self.append_own(EntryKind::Noop, Bytes::new());
     }
 
@@ -181,7 +182,9 @@ impl Raft {
         }
         let is_guessed = reply.round == 0 && self.config.breaks(Mutant::PartialMessageConfirmsReads);
         progress.acked_round = progress.acked_round.max(if is_guessed { leader.round } else { reply.round });
-        if reply.session != progress.session {
+        if reply.session == progress.session {
+            progress.needs_lineage = false;
+        } else {
             self.bad_messages.count(Bad::Stale);
         }
         if reply.session == progress.session || self.config.breaks(Mutant::OldSessionsCount) {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use d_engine_core::{Entry, LogId};
 
-use crate::NodeId;
+use crate::{Lineage, NodeId};
 
 /// A message between replicas. The connection identifies the sender.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,6 +110,14 @@ pub enum Body {
     },
     /// The response to [`Body::LastEntryRequest`]. Its term is durable.
     LastEntry(LastEntry),
+    /// A leader's history. It precedes each heartbeat of a replication session, until the receiver has responded to one. The
+    /// transport should deliver the two in order.
+    Lineage {
+        /// The leader's cluster.
+        cluster: u128,
+        /// The lineage of its log.
+        lineage: Lineage,
+    },
 }
 
 /// A report of where a log ends.

@@ -154,6 +154,8 @@ pub enum Mutant {
     AnyReportsEndDoubt,
     /// A leader with a full disk hands over although too few voters can store a vote.
     FullLeaderHandsOverWithoutQuorum,
+    /// A node does not compare its leader's lineage with its own.
+    LineageIsIgnored,
 }
 
 impl Mutant {
@@ -232,6 +234,7 @@ impl Mutant {
         Self::ContactEndsDoubt,
         Self::AnyReportsEndDoubt,
         Self::FullLeaderHandsOverWithoutQuorum,
+        Self::LineageIsIgnored,
     ];
 }
 

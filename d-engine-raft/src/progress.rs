@@ -34,6 +34,8 @@ pub(crate) struct Progress {
     /// When the follower last responded in this term.
     pub(crate) contact: Duration,
     pub(crate) has_answered: bool,
+    /// The follower has not responded in this session, so it may not have seen the leader's lineage.
+    pub(crate) needs_lineage: bool,
     /// Newest confirmation round that the follower has echoed.
     pub(crate) acked_round: u64,
     /// A message is due even if there are no entries, as a heartbeat or for a new confirmation round.
@@ -72,6 +74,7 @@ impl Progress {
             inflight_bytes: 0,
             contact: now,
             has_answered: false,
+            needs_lineage: true,
             acked_round: 0,
             must_send: true,
             pinned: 0,
@@ -154,6 +157,7 @@ impl Progress {
     pub(crate) fn probe(&mut self, next: u64, session: u64) {
         self.flow = Flow::Probe;
         self.session = session;
+        self.needs_lineage = true;
         self.next = next.max(self.matched + 1);
         self.inflight.clear();
         self.inflight_bytes = 0;

@@ -13,6 +13,7 @@ use crate::doubt::Doubt;
 use crate::election::Ballot;
 use crate::formation::Formation;
 use crate::leader::Leader;
+use crate::lineage::Lineages;
 use crate::log::Log;
 use crate::read::ForwardedReads;
 use crate::snapshot::Installing;
@@ -79,6 +80,10 @@ pub struct Raft {
     pub(crate) full: Option<String>,
     /// This node has failed because entries that it acknowledged are missing from its log.
     pub(crate) has_lost_entries: bool,
+    /// This node has failed because its leader lacks entries that it has committed.
+    pub(crate) is_ahead: bool,
+    /// Absent unless the runtime records the lineage.
+    pub(crate) lineages: Option<Lineages>,
     /// Set while the log may lack entries that this node acknowledged before it started.
     pub(crate) doubt: Option<Box<Doubt>>,
     /// Random id for a cluster that this node may found.
@@ -144,6 +149,8 @@ impl Raft {
             sessions: 0,
             full: None,
             has_lost_entries: false,
+            is_ahead: false,
+            lineages: None,
             doubt: None,
             new_cluster: boot.cluster,
             config,
@@ -215,8 +222,10 @@ impl Raft {
             Input::Receiving { from } => self.on_receiving(from),
             Input::Timeout => self.on_timeout(),
             Input::LogInDoubt => self.on_log_in_doubt(),
+            Input::RecordedLineage(recorded) => self.on_recorded_lineage(&recorded),
         }
         self.maybe_end_doubt();
+        self.maybe_confirm_lineage();
         if cfg!(debug_assertions) {
             self.check_invariants();
         }
@@ -302,6 +311,8 @@ impl Raft {
             Body::Formation(entry) => return self.on_formation(entry),
             Body::FormationRefused => return self.on_formation_refused(from),
             Body::Welcome { cluster, receiver } => return self.on_welcome(from, cluster, receiver),
+            Body::Lineage { .. } if self.config.breaks(crate::Mutant::LineageIsIgnored) => return,
+            Body::Lineage { cluster, lineage } => return self.on_lineage(from, term, cluster, lineage),
             _ if !(self.identity.formed || self.identity.cluster != 0 && is_for_members) => {
                 return self.bad_message(Bad::Unformed);
             }

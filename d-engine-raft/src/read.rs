@@ -264,6 +264,11 @@ impl Raft {
         if nonce != reads.nonce && !self.config.breaks(Mutant::ForeignNonceCounts) || !is_in_flight {
             return self.bad_message(Bad::Stale);
         }
+        // Such a read needs no further entry, so nothing else would show that the state is part of the leader's history. The request
+        // is sent again.
+        if index.is_some_and(|index| index <= self.commit) && self.verified < self.commit {
+            return;
+        }
         let answered = if self.config.breaks(Mutant::ResponseAnswersLaterRequests) { reads.counter } else { counter };
         while let Some((id, _)) = self.forwarded.rounds.pop(|round| round.number <= answered) {
             match index {

@@ -13,6 +13,9 @@ use crate::{Action, Append, Body, Config, Message, NodeId, SnapshotTask};
 impl Raft {
     /// Sends one round of messages.
     pub(crate) fn replicate(&mut self) {
+        let RoleState::Leader(leader) = &self.role else { return };
+        let is_lineage_needed = leader.peers.values().any(|progress| progress.needs_lineage);
+        let lineage = if is_lineage_needed { self.lineage_announcement() } else { None };
         let header = self.message(Body::FormationProbe);
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Leader { peers, reads, round, lease, .. } = &mut **leader;
@@ -25,6 +28,7 @@ impl Raft {
             config: &self.config,
             log: &self.log,
             header,
+            lineage,
             cluster: self.identity.cluster,
             commit: self.commit,
             round: *round,
@@ -42,6 +46,7 @@ struct Feed<'a> {
     log: &'a Log,
     /// A template for this leader's messages, which differ only in their body.
     header: Message,
+    lineage: Option<Body>,
     cluster: u128,
     commit: u64,
     round: u64,
@@ -77,6 +82,9 @@ impl Feed<'_> {
             if progress.matched == 0 {
                 let receiver = progress.incarnation;
                 actions.push_back(self.say(to, Body::Welcome { cluster: self.cluster, receiver }));
+            }
+            if let Some(lineage) = self.lineage.as_ref().filter(|_| progress.needs_lineage) {
+                actions.push_back(self.say(to, lineage.clone()));
             }
             let prev = self.log.id_at(progress.next - 1).unwrap_or(self.log.purged());
             actions.push_back(self.say(to, Body::Append(self.append(progress, prev))));

@@ -41,6 +41,10 @@ impl Raft {
             self.actions.push_back(Action::Snapshot(SnapshotTask::Discard { last_included }));
             return;
         }
+        if let Some(conflict) = self.conflict_with_entry(last_included) {
+            self.actions.push_back(Action::Snapshot(SnapshotTask::Discard { last_included }));
+            return self.stop_as_ahead(from, term, &conflict);
+        }
         if term > self.term {
             self.adopt_term(term);
         }

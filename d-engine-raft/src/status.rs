@@ -6,7 +6,7 @@ use d_engine_core::{Identity, LogId, Membership};
 
 use crate::progress::Flow;
 use crate::raft::{Raft, RoleState};
-use crate::{NodeId, Witness};
+use crate::{Lineage, NodeId, Witness};
 
 /// A replica's current role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +71,16 @@ pub struct Status {
     pub waiting_for: Vec<NodeId>,
     /// Set while the log is [in doubt](crate::Input::LogInDoubt).
     pub doubt: Option<DoubtStatus>,
+    /// The committed history, to be [passed to the next run](crate::Input::RecordedLineage).
+    pub lineage: Option<Lineage>,
+}
+
+impl Status {
+    /// Whether a snapshot from `leader` in `term` must wait for a heartbeat. The snapshot would replace this replica's history, which
+    /// the replica compares with the leader's when it first hears from it.
+    pub fn must_hear_from(&self, leader: NodeId, term: u64) -> bool {
+        self.last.index > 0 && (self.term < term || self.term == term && self.leader != Some(leader))
+    }
 }
 
 /// The progress of a node whose log is in doubt.
@@ -188,6 +198,7 @@ impl Raft {
             bad_messages: self.bad_messages,
             waiting_for: self.waiting_for(),
             doubt: self.doubt_status(),
+            lineage: self.lineage_to_record(),
         }
     }
 

@@ -90,6 +90,7 @@ impl Raft {
                 leader.disk_lag = Default::default();
                 for progress in leader.peers.values_mut() {
                     (progress.contact, progress.has_answered) = (NOW, false);
+                    progress.needs_lineage = false;
                     progress.forget_window();
                 }
             }

@@ -35,14 +35,14 @@ struct Seen {
 }
 
 /// An entry as it first appeared in any log, and the term of its predecessor.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Known {
     entry: Entry,
     previous: u64,
 }
 
 /// The state of the checks.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Checks {
     /// Also check rules whose violation may not have done harm yet: replies wait for the disk, and leaders commit only
     /// by entries of their own term.

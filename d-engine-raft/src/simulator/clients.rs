@@ -79,7 +79,7 @@ impl Goal {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Request {
     kind: Kind,
     /// The read has its read index, and only waits for its node to apply it.
@@ -97,7 +97,7 @@ struct Request {
 }
 
 /// All requests of a run, indexed by request id.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Clients {
     requests: Vec<Request>,
     /// The highest index that any client has learned of.

@@ -16,7 +16,7 @@ use super::leader_checks::LeaderChecks;
 use super::losses::Loss;
 use super::repair::Stage;
 use super::snapshots::{Shelf, Snapshot};
-use crate::{Config, Driver, Event, NodeId, Role};
+use crate::{Config, Driver, Event, Lineage, Message, NodeId, Role};
 
 /// A simulated node. A *life* lasts from a start to the next crash, and events for an earlier life are dropped.
 pub(super) struct Node {
@@ -37,6 +37,12 @@ pub(super) struct Node {
     pub(super) damaged: Option<LogId>,
     pub(super) repair: Option<Stage>,
     pub(super) hold: Hold,
+    /// The lineage that its runtime has recorded.
+    pub(super) lineage: Lineage,
+    /// A lineage that it has sent, which travels with the next message.
+    pub(super) announcement: Option<Box<Message>>,
+    /// Set if it was spared by a rollback: the last entry that its state machine has applied.
+    pub(super) ahead: Option<LogId>,
     /// Crash after this many more commands.
     pub(super) crash_after: Option<u32>,
     pub(super) config: Config,
@@ -130,6 +136,9 @@ impl Node {
             damaged: None,
             repair: None,
             hold: Hold::default(),
+            lineage: Lineage::default(),
+            announcement: None,
+            ahead: None,
             crash_after: None,
             config,
             inbox: Vec::new(),

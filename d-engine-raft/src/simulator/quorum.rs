@@ -14,7 +14,7 @@ use super::snapshots::Snapshot;
 use crate::{Driver, NodeId};
 
 /// The committed configurations, and the logs of wiped disks.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Configurations {
     /// The committed configurations, by index.
     chosen: Vec<(u64, Arc<Membership>)>,

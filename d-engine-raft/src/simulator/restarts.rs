@@ -60,6 +60,7 @@ impl World {
         if node.disk.is_in_doubt {
             driver.handle(now, Input::LogInDoubt);
         }
+        driver.handle(now, Input::RecordedLineage(node.lineage.clone()));
         node.driver = Some(driver);
         node.timer_at = u64::MAX;
         self.checks.started(id, &node.disk.hard_state);
@@ -99,7 +100,7 @@ impl World {
             hard_state: node.disk.hard_state,
             log: node.disk.summary(),
             snapshot: node.shelf.newest.as_ref().map(|snapshot| (snapshot.at, (*snapshot.membership).clone())),
-            last_applied: self.checks.id_of(node.machine.applied),
+            last_applied: node.ahead.unwrap_or_else(|| self.checks.id_of(node.machine.applied)),
         };
         match &node.shelf.newest {
             Some(snapshot) => restored.configured_at(snapshot.configured_at),
@@ -118,6 +119,11 @@ impl World {
         (node.last_role, node.last_commit) = ((None, 0), 0);
         node.hold = Hold::default();
         node.inbox.clear();
+        node.announcement = None;
+        // The runtime records the lineage without an fsync, so a crash may leave an older one.
+        if !self.steps.is_multiple_of(4) {
+            node.lineage = driver.raft().lineage_to_record().unwrap_or_default();
+        }
         node.waiting.clear();
         node.reading.clear();
         node.shelf.building = None;
@@ -128,7 +134,9 @@ impl World {
         let survive = survive.unwrap_or_else(|| if rng.bool() { rng.usize(0..=unsynced) } else { 0 }).min(unsynced);
         node.disk.lose_power(survive, |write, steps, hard, log| checks.landing(id, write, steps, hard, log))?;
         let kept = if rng.bool() { node.machine.applied } else { rng.u64(node.machine.synced..=node.machine.applied) };
-        node.machine = Machine::replay(&checks.chosen()[..kept as usize]);
+        if node.ahead.is_none() {
+            node.machine = Machine::replay(&checks.chosen()[..kept as usize]);
+        }
         let last = node.disk.durable.last();
         self.trace.note(id, What::Crashed, &[survive as u64, unsynced as u64, last.term, last.index]);
         if let Some(receipt) = receipt {

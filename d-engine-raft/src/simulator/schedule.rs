@@ -16,6 +16,8 @@ pub(super) enum Scheduled {
         from: NodeId,
         to: NodeId,
         message: Message,
+        /// The lineage that precedes the message.
+        announcement: Option<Box<Message>>,
     },
     Wake {
         node: NodeId,

@@ -12,7 +12,7 @@ use super::schedule::Scheduled;
 use super::trace::What;
 use super::world::{Filter, World};
 use super::{Breach, Summary, Violation};
-use crate::{Change, Input, Message, NodeId, Role, Status};
+use crate::{Change, Input, Lineage, Message, NodeId, Role, Status};
 
 /// The result of a scripted step. A violation ends the scenario.
 type Result<T> = std::result::Result<T, Box<Violation>>;
@@ -330,6 +330,8 @@ impl World {
             self.checks.configurations.bury(identity.incarnation, disk.durable);
         }
         (node.machine, node.shelf, node.damaged, node.repair) = Default::default();
+        node.lineage = Lineage::default();
+        node.ahead = None;
     }
 
     /// Pauses a node until [`World::resume`].
@@ -440,7 +442,7 @@ impl World {
 
     /// Delivers a message as if `from` had sent it.
     pub fn inject(&mut self, from: NodeId, to: NodeId, message: Message) {
-        self.schedule(0, Scheduled::Arrive { from, to, message });
+        self.schedule(0, Scheduled::Arrive { from, to, message, announcement: None });
     }
 
     /// More bytes of an incomplete message from `from` arrive at `to`.

@@ -140,7 +140,7 @@ impl World {
     ) -> Result<(), Breach> {
         let is_cut = self.network.is_cut(receipt.from, to);
         let is_known = (1..=self.size()).contains(&to);
-        if is_cut || !is_known || self.node(to).driver.is_none() {
+        if is_cut || !is_known || self.node(to).driver.is_none() || self.refuses_offer(to, receipt.from, term) {
             self.faults.add(Fault::SnapshotLost);
             self.answer_sender(receipt, to, None);
             return Ok(());

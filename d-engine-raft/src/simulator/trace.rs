@@ -90,6 +90,7 @@ pub(super) enum Says {
     Results,
     LastEntryRequest,
     LastEntry,
+    Lineage,
 }
 
 const NUMBERS: usize = 8;
@@ -311,6 +312,7 @@ fn numbers_of(peer: NodeId, message: &Message) -> (Says, [u64; NUMBERS]) {
         }
         Body::Welcome { .. } => Says::Welcome,
         Body::ResultsRequest { .. } | Body::Results { .. } => Says::Results,
+        Body::Lineage { .. } => Says::Lineage,
         Body::LastEntryRequest { .. } => Says::LastEntryRequest,
         Body::LastEntry(report) => {
             fill(&[report.last.term, report.last.index, u64::from(report.is_leader)]);
@@ -467,6 +469,7 @@ fn fmt_message(f: &mut fmt::Formatter<'_>, says: Says, n: &[u64; NUMBERS]) -> fm
         Says::TimeoutNow => write!(f, "TimeoutNow in stream {}", n[2]),
         Says::Welcome => write!(f, "Welcome"),
         Says::Results => write!(f, "Results"),
+        Says::Lineage => write!(f, "Lineage"),
         Says::LastEntryRequest => write!(f, "LastEntryRequest"),
         Says::LastEntry => write!(f, "LastEntry {}.{}{}", n[2], n[3], if n[4] == 1 { ", leading" } else { "" }),
         Says::ReadIndexReply if n[3] == 0 => write!(f, "ReadIndexReply {}: not leading", n[2]),

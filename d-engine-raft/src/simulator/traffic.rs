@@ -8,18 +8,26 @@ use super::world::World;
 use crate::{AppendOutcome, Body, Input, Message, NodeId};
 
 impl World {
-    pub(super) fn arrive(&mut self, from: NodeId, to: NodeId, message: Message) -> Result<(), Breach> {
+    pub(super) fn arrive(
+        &mut self,
+        from: NodeId,
+        to: NodeId,
+        message: Message,
+        announcement: Option<Box<Message>>,
+    ) -> Result<(), Breach> {
         if self.network.is_cut(from, to) || self.node(to).driver.is_none() {
             self.trace.message(to, from, &message, What::Lost);
             self.maybe_notice(from, to);
             return Ok(());
         }
         self.trace.message(to, from, &message, What::Got);
+        self.node_mut(to).inbox.extend(announcement.map(|message| Input::Message { from, message: *message }.into()));
         self.give(to, Input::Message { from, message })
     }
 
     /// Sends a message over the simulated network.
     pub(super) fn send(&mut self, from: NodeId, to: NodeId, message: Message) {
+        let announcement = self.node_mut(from).announcement.take();
         let passes = self.filter.as_mut().is_none_or(|filter| filter(from, to, &message));
         let is_known = (1..=self.nodes.len() as u64).contains(&to);
         let is_lost = self.loses(to, &message);
@@ -34,7 +42,7 @@ impl World {
         self.trace.message(from, to, &message, What::Sent);
         if self.profile.duplicates(&mut self.rng) && self.occurs(Fault::Duplicate) {
             self.faults.add(Fault::Duplicate);
-            self.travel(from, to, message.clone());
+            self.travel(from, to, message.clone(), announcement.clone());
         }
         if self.profile.meets_stranger(&mut self.rng)
             && let Some(reply) = stranger(&message)
@@ -42,9 +50,9 @@ impl World {
         {
             self.faults.add(Fault::Stranger);
             let incarnation = self.rng.u128(..);
-            self.travel(from, to, Message { incarnation, ..reply });
+            self.travel(from, to, Message { incarnation, ..reply }, None);
         }
-        self.travel(from, to, message);
+        self.travel(from, to, message, announcement);
     }
 
     fn loses(&mut self, to: NodeId, message: &Message) -> bool {
@@ -59,7 +67,7 @@ impl World {
         is_lost && self.occurs(Fault::Loss)
     }
 
-    fn travel(&mut self, from: NodeId, to: NodeId, message: Message) {
+    fn travel(&mut self, from: NodeId, to: NodeId, message: Message, announcement: Option<Box<Message>>) {
         let mut after = self.profile.delay(&mut self.rng);
         if let Some(more) = self.profile.lateness(&mut self.rng)
             && self.occurs(Fault::Late)
@@ -69,7 +77,7 @@ impl World {
         } else if !self.profile.reorders {
             after = self.network.in_order(from, to, self.now + after) - self.now;
         }
-        self.schedule(after, Scheduled::Arrive { from, to, message });
+        self.schedule(after, Scheduled::Arrive { from, to, message, announcement });
     }
 
     /// The sender of a lost message may learn that the connection broke.

@@ -18,7 +18,7 @@ use super::run::Options;
 use super::schedule::{Schedule, Scheduled};
 use super::trace::{Trace, What};
 use super::{Breach, Summary};
-use crate::{Answer, Command, Driver, Event, Input, Message, NodeId, Role, SnapshotTask};
+use crate::{Answer, Body, Command, Driver, Event, Input, Message, NodeId, Role, SnapshotTask};
 
 /// Filters messages by sender, receiver and contents. Returning true lets a message pass.
 pub type Filter = Box<dyn FnMut(NodeId, NodeId, &Message) -> bool>;
@@ -141,7 +141,7 @@ impl World {
 
     fn happen(&mut self, scheduled: Scheduled) -> Result<(), Breach> {
         match scheduled {
-            Scheduled::Arrive { from, to, message } => self.arrive(from, to, message),
+            Scheduled::Arrive { from, to, message, announcement } => self.arrive(from, to, message, announcement),
             Scheduled::Wake { node, life } if self.lives(node, life) => {
                 self.node_mut(node).is_wake_scheduled = false;
                 self.run_node(node)
@@ -279,6 +279,9 @@ impl World {
 
     /// Checks the node after its step, with everything it has decided to write visible in its log.
     fn observe(&mut self, id: NodeId, commands: &[Command]) -> Result<(), Breach> {
+        if self.node(id).ahead.is_some() {
+            return self.observe_ahead(id, commands);
+        }
         let at = id as usize - 1;
         let node = &mut self.nodes[at];
         let glance = glance(node.driver.as_ref().expect("a node is observed after it ran"));
@@ -317,7 +320,8 @@ impl World {
             node.last_commit = glance.commit;
             self.trace.note(id, What::Committed, &[glance.commit]);
         }
-        self.checks.observe(&self.nodes[at], glance, before, &self.nodes, &mut self.clients)
+        self.checks.observe(&self.nodes[at], glance, before, &self.nodes, &mut self.clients)?;
+        self.check_not_ahead(id)
     }
 
     /// Checks that no node is elected while another leader's lease is valid (§6.4.1).
@@ -347,6 +351,11 @@ impl World {
 
     fn perform_all(&mut self, id: NodeId, commands: &mut Vec<Command>) -> Result<(), Breach> {
         for command in commands.drain(..) {
+            // The transport writes a lineage and its heartbeat together, so they are lost, delayed and duplicated together.
+            if let Command::Send { message: message @ Message { body: Body::Lineage { .. }, .. }, .. } = command {
+                self.node_mut(id).announcement = Some(Box::new(message));
+                continue;
+            }
             if let Some(left) = &mut self.node_mut(id).crash_after {
                 if *left == 0 {
                     self.faults.add(Fault::CrashMidStep);

@@ -1,9 +1,19 @@
 //! Disk faults: crashes between the steps of a write, failed fsyncs and late completions.
 
-use d_engine_raft::Role;
 use d_engine_raft::simulator::World;
+use d_engine_raft::{Mutant, Role};
 
+use crate::directed::{a_director_notices, rollbacks};
 use crate::world::*;
+
+#[test]
+fn a_node_that_is_ahead_of_a_rolled_back_majority_stays_out() {
+    a_director_notices(Mutant::LineageIsIgnored);
+    for seed in 0..200 {
+        let world = calm(seed, 3 + seed % 2 * 2);
+        rollbacks::a_majority_is_rolled_back(world).unwrap_or_else(|violation| panic!("{violation:?}"));
+    }
+}
 
 #[test]
 fn a_voter_that_crashes_at_any_step_of_its_vote_gives_no_second_one_in_that_term() {

@@ -227,6 +227,7 @@ const RARE: &[Mutant] = &[
     Mutant::ContactEndsDoubt,
     Mutant::AnyReportsEndDoubt,
     Mutant::FullLeaderHandsOverWithoutQuorum,
+    Mutant::LineageIsIgnored,
 ];
 
 #[test]

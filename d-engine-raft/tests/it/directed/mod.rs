@@ -3,6 +3,7 @@
 
 mod damaged_tails;
 mod reads;
+pub(crate) mod rollbacks;
 pub(crate) mod slow_disks;
 mod slow_links;
 
@@ -25,7 +26,13 @@ pub(crate) struct Directed {
 }
 
 /// Every mutant that random seeds do not detect.
-pub(crate) const DIRECTED: [Directed; 23] = [
+pub(crate) const DIRECTED: [Directed; 24] = [
+    Directed {
+        breaks: Mutant::LineageIsIgnored,
+        name: "a_node_that_is_ahead_of_a_rolled_back_majority_stays_out",
+        nodes: 3,
+        run: rollbacks::a_majority_is_rolled_back,
+    },
     Directed {
         breaks: Mutant::FullLeaderHandsOverWithoutQuorum,
         name: "a_full_leader_hands_over_only_once_a_quorum_can_vote",

@@ -205,14 +205,8 @@ fn a_leader_that_would_replace_committed_entries_stops_this_node_with_the_cause(
     let out = node.append(3, 2, append(id(1, 2), &[2], 3));
     assert!(out.writes().iter().all(|write| write.replace_from.is_none()));
     let why = node.status().failure.unwrap();
-    assert!(
-        why.contains(
-            "overwrite entry 3 (following entry 1.2), \
-        but this node has committed all entries up to index 3"
-        ),
-        "{why}"
-    );
-    assert!(why.contains("Stop the cluster and compare the logs"), "{why}");
+    assert!(why.contains("committed entry 1.3, but node 3, the leader of term 2, has entry 2.3"), "{why}");
+    assert!(why.contains("Keep this node's data directory"), "{why}");
 }
 
 #[test]

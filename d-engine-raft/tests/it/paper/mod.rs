@@ -7,6 +7,7 @@ mod append_entries;
 mod bad_input;
 mod elections;
 mod figure_7;
+mod lineage;
 mod living_majority;
 mod membership;
 mod node;
