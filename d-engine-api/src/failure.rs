@@ -40,6 +40,8 @@ pub enum FailureKind {
     Backend,
     /// The node's writes are waiting for file descriptors or memory.
     Shortage,
+    /// The node has stopped because its leader lacks entries that it has committed. It may hold the only copy of them.
+    Ahead,
 }
 
 const NAMES: &[(FailureKind, &str)] = &[
@@ -49,6 +51,7 @@ const NAMES: &[(FailureKind, &str)] = &[
     (FailureKind::Backend, "backend"),
     (FailureKind::Shortage, "shortage"),
     (FailureKind::Diverged, "diverged"),
+    (FailureKind::Ahead, "ahead"),
     (FailureKind::NotAdmitted, "not_admitted"),
     (FailureKind::Rejoining, "rejoining"),
     (FailureKind::Removed, "removed"),

@@ -1,9 +1,11 @@
 //! A data directory's record of its own damage: the pending repair, and the completed ones.
 
+pub(crate) mod ahead;
 mod confirm;
 mod dismissed;
 mod failed_apply;
 mod journal;
+pub(crate) mod lineage;
 pub(crate) mod origin;
 pub(crate) mod progress;
 

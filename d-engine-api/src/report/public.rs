@@ -46,6 +46,7 @@ impl NodeStatus {
             FailureKind::Other if self.role == "failed" => "the node has stopped after an error",
             FailureKind::Other
             | FailureKind::Diverged
+            | FailureKind::Ahead
             | FailureKind::NotAdmitted
             | FailureKind::Rejoining
             | FailureKind::Removed

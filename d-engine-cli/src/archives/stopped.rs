@@ -59,7 +59,7 @@ pub(super) async fn open_stopped(
     let is_away =
         |error: &Error| error.is_unavailable() || matches!(error, Error::Backend(it) if !it.is::<StartupError>());
     let may_be_lost = |error: &Error| is_away(error) || matches!(error, Error::Invalid { .. });
-    let opened = match open_or_salvage(dir, engine, options, salvage).await {
+    let opened = match open_or_salvage(dir, engine, options, salvage, purpose).await {
         // An outage, a wrong password and the URL of another database all look like a loss.
         Err(error) if !salvage.allow_lost_store && server_error(engine, &error).is_some_and(may_be_lost) => {
             return Err(needs_consent(error));
@@ -107,11 +107,14 @@ async fn open_or_salvage(
     engine: Engine,
     options: StorageOptions,
     salvage: SalvageOptions,
+    purpose: Purpose,
 ) -> Result<Survivor, RebuildError> {
     // Checked first, because opening would move a damaged state aside, and does not read everything.
     let damage = crate::log::damage_in(dir, &options.to_backend_options()).await;
     let open = program::stores(engine, options);
-    if damage.is_empty() && !dir.join("REPAIR").exists() {
+    // A node that is ahead of its leader applies nothing, so the writes that only it has may still be in its log alone.
+    let needs_log = purpose == Purpose::Archive && is_ahead(dir);
+    if damage.is_empty() && !dir.join("REPAIR").exists() && !needs_log {
         let is_remote = matches!(store_location(engine), StoreLocation::Remote(_));
         let opened = match is_remote {
             true => Survivor::open_read_only(dir, open.clone()).await,
@@ -141,6 +144,10 @@ async fn open_or_salvage(
     Survivor::salvage(dir, salvage, open).await
 }
 
+fn is_ahead(dir: &Path) -> bool {
+    dir.join("AHEAD").exists()
+}
+
 /// Returns the storage error of an engine that may keep its stores on a server.
 fn server_error(engine: Engine, error: &RebuildError) -> Option<&Error> {
     match error {
@@ -162,8 +169,9 @@ fn needs_consent(cause: impl std::fmt::Display) -> Failure {
 
 fn report(dir: &Path, salvaged: &Salvaged) -> Vec<String> {
     let Salvaged { snapshot, committed, last, lost, is_log_lost, is_diverged, .. } = salvaged;
+    let condition = if is_ahead(dir) { "ahead of its leader" } else { "damaged or marked for repair" };
     let mut lines = vec![format!(
-        "WARNING: {} is damaged or marked for repair. Its state was salvaged up to entry {last}, and its files were not changed.",
+        "WARNING: {} is {condition}. Its state was salvaged up to entry {last}, and its files were not changed.",
         dir.display()
     )];
     if *is_diverged {

@@ -222,10 +222,11 @@ impl<T, E> OrFail<T, E> for Result<T, E> {
     }
 }
 
-/// The command that brings back a node which has stopped because of its data directory.
+/// The next command for a node that has stopped because of its data directory.
 pub(crate) fn after_wrong_directory(report: &d_engine::cluster::NodeReport) -> Option<&'static str> {
     match report.failure_kind? {
         FailureKind::DirectoryReplaced => Some("d-engine serve …  # restart the node once the right volume is mounted"),
+        FailureKind::Ahead => Some("d-engine snapshot save --dir DIR ahead.archive  # once that node is stopped"),
         FailureKind::SecondCluster => Some("d-engine serve --data EMPTY_DIR --set cluster.id=OLDER_CLUSTER …"),
         _ => None,
     }

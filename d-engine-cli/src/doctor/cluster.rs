@@ -48,6 +48,12 @@ fn absent(node: &NodeView, evidence: &Evidence) -> Option<Finding> {
     let finding = match &node.report {
         Err(why) => return Some(silent(node, &name, why, evidence)),
         Ok(_) if node.takes_part => return None,
+        Ok(report) if report.failure_kind == Some(FailureKind::Ahead) => {
+            Finding::problem(MEMBERS, format!("{name} has stopped: {why}"))
+                .expected("the leader has every entry that a member has committed")
+                .advice("do not replace this member before you have saved its data, and chosen which side to keep:")
+                .next(after_wrong_directory(report)?)
+        }
         Ok(report) if after_wrong_directory(report).is_some() => {
             Finding::problem(MEMBERS, format!("{name} has stopped: {why}"))
                 .expected("every member runs on its own data directory")

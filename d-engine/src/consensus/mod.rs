@@ -356,6 +356,8 @@ impl Consensus {
             if core.has_lost_entries() {
                 // This blocks, but the node has failed, and the marker must exist before anybody restarts it.
                 events.mark_damage(Damage::Lost, why);
+            } else if core.is_ahead_of_leader() {
+                events.mark_ahead(why);
             }
             self.jobs.push(ApplyJob::Fail { why: why.clone() });
         }
@@ -522,6 +524,9 @@ impl LoopBody for Consensus {
         applying.queue().close();
         // What has arrived stays with the receivers, for the next leader's transfer.
         self.sendings.values().for_each(|sending| sending.task.abort());
+        if let Err(error) = events.journal().lineage.close(&view.status()) {
+            tracing::debug!(%error, "cannot record the committed history");
+        }
         let until = Instant::now() + LOG_READ_WAIT;
         let mut is_late = false;
         // Polled, because the application's runtime, and its timers, may have ended.

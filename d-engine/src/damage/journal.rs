@@ -9,6 +9,7 @@ use d_engine_core::Result;
 use d_engine_core::command::unix_time_ms;
 use d_engine_core::directory::OpenDirectory;
 
+use super::lineage::LineageFile;
 use super::origin::OriginFile;
 use super::progress::ProgressFile;
 use super::{Damage, Marker, REPAIR, Stage, is_disk_full, reached, space_advice};
@@ -28,6 +29,7 @@ pub(crate) struct Journal {
     marking: Mutex<Marking>,
     is_marked: AtomicBool,
     pub(crate) origin: OriginFile,
+    pub(crate) lineage: LineageFile,
     pub(crate) progress: ProgressFile,
 }
 
@@ -92,6 +94,7 @@ impl Journal {
             dir: Some(OpenDirectory::at(dir)),
             repairs: Mutex::new(repairs),
             origin: OriginFile::open(dir),
+            lineage: LineageFile::open(dir),
             ..Self::default()
         }
     }

@@ -9,7 +9,7 @@ use d_engine_core::Error;
 use d_engine_raft::Input;
 
 use super::EventLoop;
-use crate::damage::{Damage, is_backend_failure, is_disk_full};
+use crate::damage::{Damage, ahead, is_backend_failure, is_disk_full};
 use crate::util::sync::lock;
 
 #[derive(Debug, Default)]
@@ -34,6 +34,15 @@ impl EventLoop {
         self.failures.has_diverged.fetch_or(has_diverged, Ordering::Release);
         self.failures.fatal.get_or_init(|| if has_diverged { FailureKind::Diverged } else { FailureKind::Damaged });
         self.journal.mark(damage, why);
+    }
+
+    /// Marks the data directory of a node that has stopped because it is ahead of its leader. Blocks until the marker is durable.
+    pub(crate) fn mark_ahead(&self, why: &str) {
+        self.failures.fatal.get_or_init(|| FailureKind::Ahead);
+        tracing::error!(why, "this node has failed and is no longer participating in the cluster");
+        if let Some(Err(error)) = self.journal.dir.as_ref().map(|dir| dir.within(|dir| ahead::mark(dir, why))) {
+            tracing::error!(%error, "cannot mark the data directory; do not restart this node while the cluster has no leader");
+        }
     }
 
     /// Stops the node because of an error that a repair would not cure. Blocks.
@@ -78,7 +87,8 @@ impl EventLoop {
 
     /// Whether the node has stopped because its state is not that of its cluster.
     pub(crate) fn has_wrong_state(&self) -> bool {
-        self.failures.has_diverged.load(Ordering::Acquire) || self.fatal_failure() == FailureKind::SecondCluster
+        self.failures.has_diverged.load(Ordering::Acquire)
+            || matches!(self.fatal_failure(), FailureKind::SecondCluster | FailureKind::Ahead)
     }
 }
 

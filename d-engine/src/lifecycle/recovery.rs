@@ -14,7 +14,7 @@ use crate::apply::access_floor::AccessFloor;
 use crate::apply::last_applied::{follow_snapshot, install_snapshot, with_term_from_log};
 use crate::apply::replay_guard::{ReplayGuard, State};
 use crate::apply::snapshots::Label;
-use crate::damage::{Marker, Stage, reached, unless_panic};
+use crate::damage::{Marker, Stage, ahead, lineage, reached, unless_panic};
 use crate::data_dir::{cluster_id, machine_name, traces};
 use crate::error::StartupStep;
 use crate::snapshots::store::check::verify;
@@ -38,6 +38,8 @@ pub(crate) struct Recovered {
     pub(crate) is_name_missing: bool,
     /// The repair that is in progress.
     pub(crate) repair: Option<Marker>,
+    /// Set if an earlier run has stopped as ahead of its leader. The core has then failed for this reason.
+    pub(crate) ahead: Option<String>,
 }
 
 /// What a node keeps its state in.
@@ -61,6 +63,8 @@ pub(crate) fn recover(
     let dir = &config.node.data_dir;
     let repair = if stores.is_volatile { Ok(None) } else { Marker::read(dir) };
     let repair = repair.map_err(StartupStep::OpeningDirectory.failed())?;
+    let ahead = if stores.is_volatile { Ok(None) } else { ahead::read(dir) };
+    let ahead = ahead.map_err(StartupStep::OpeningDirectory.failed())?;
     let stage = repair.as_ref().map(|marker| marker.stage);
     let hard_state = unless_panic(dir, || stores.meta.load_hard_state());
     let hard_state = hard_state.map_err(StartupStep::ReadingHardState.failed())?;
@@ -107,7 +111,12 @@ pub(crate) fn recover(
             );
             core.handle(clock.now(), Input::LogInDoubt);
         }
-        Ok(Recovered { core, hard_state, log, snapshots, applied, access_floor, names, is_name_missing, repair })
+        let recorded = hard_state.and_then(|state| state.identity).map(|owner| lineage::read(dir, owner));
+        core.handle(clock.now(), Input::RecordedLineage(recorded.unwrap_or_default()));
+        if let Some(why) = ahead.clone() {
+            core.handle(clock.now(), Input::StorageFailed { why });
+        }
+        Ok(Recovered { core, hard_state, log, snapshots, applied, access_floor, names, is_name_missing, repair, ahead })
     };
     recover().inspect_err(|_| {
         if let Err(error) = stores.machine.stop() {

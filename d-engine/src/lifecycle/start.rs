@@ -153,6 +153,9 @@ async fn run(setup: Setup) -> Started {
         messages: config.limits.max_waiting_messages,
     };
     let events = Arc::new(EventLoop::new(bounds).with_journal(journal));
+    if let Some(why) = &recovered.ahead {
+        events.mark_ahead(why);
+    }
     let view = Arc::new(View::new(core.status(clock.now()), hello(&config)));
     if let Some(dir) = &dir {
         view.promotions.open(dir);

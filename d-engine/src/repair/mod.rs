@@ -31,7 +31,7 @@ use d_engine_core::{Error, Identity};
 use d_engine_raft::StartError;
 use tokio::time::{Instant, sleep};
 
-use crate::damage::{Damage, Marker, Stage, read_patiently, unless_panic};
+use crate::damage::{Damage, Marker, Stage, ahead, read_patiently, unless_panic};
 use crate::data_dir::machine_name::MACHINE;
 use crate::data_dir::renewed::begin_rebuild;
 use crate::data_dir::repair_marker::{check_allowed, read_marker};
@@ -259,6 +259,9 @@ struct Repair<'a> {
 impl<'a> Repair<'a> {
     fn new(Unstarted { config, router, notice }: Unstarted<'a>, marker: Marker) -> Result<Self, StartupError> {
         let dir = &config.node.data_dir;
+        if let Some(ahead) = ahead::read(dir).map_err(StartupStep::OpeningDirectory.failed())? {
+            return Err(StartupError::Damaged { why: format!("{}. It is not repaired, because {ahead}", marker.why) });
+        }
         let lock = crate::util::fs::lock(dir, dir).map_err(StartupStep::RepairingDirectory.failed())?;
         let mut others = Others::new(config, router.cloned())?;
         others.add(marker.peers.clone());

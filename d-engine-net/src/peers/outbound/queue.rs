@@ -16,6 +16,8 @@ const QUEUE_BYTES_MAX: usize = 64 << 20;
 const MESSAGE_OVERHEAD: usize = 160;
 /// Bytes that the wire adds to an entry, at most.
 const ENTRY_OVERHEAD: usize = 8;
+/// The maximum size of one term of a lineage.
+const TERM_START_LEN_MAX: usize = 48;
 /// Bytes of messages in one frame, at most: the rest is for the fields around them.
 pub(super) const MESSAGES_LEN_MAX: usize = FRAME_LEN_MAX - 64;
 
@@ -70,6 +72,7 @@ pub(super) fn message_len(message: &Message) -> usize {
         Body::Append(append) => append.entries.iter().map(|entry| entry.encoded_len() + ENTRY_OVERHEAD).sum(),
         Body::Formation(entry) => entry.encoded_len() + ENTRY_OVERHEAD,
         Body::Results { responses, .. } => responses.iter().map(|response| response.len() + ENTRY_OVERHEAD).sum(),
+        Body::Lineage { lineage, .. } => lineage.terms.len() * TERM_START_LEN_MAX,
         _ => 0,
     };
     MESSAGE_OVERHEAD + entries

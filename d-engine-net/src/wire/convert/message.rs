@@ -1,7 +1,9 @@
 //! Conversions for the Hello handshake and Raft messages.
 
 use d_engine_core::Entry;
-use d_engine_raft::{Append, AppendOutcome, AppendReply, Body, LastEntry, Message, VoteRequest, Witness};
+use d_engine_raft::{
+    Append, AppendOutcome, AppendReply, Body, LastEntry, Lineage, Message, TermStart, VoteRequest, Witness,
+};
 
 use super::{Malformed, id_from_wire, id_or, id_to_wire, log_id_from_wire, log_id_to_wire};
 use crate::wire::v1::raft_message as wire;
@@ -87,6 +89,15 @@ fn body_to_wire(body: Body) -> Option<wire::Body> {
             let (last, witnesses) = (Some(log_id_to_wire(last)), witnesses.into_iter().map(witness).collect());
             wire::Body::LastEntry(wire::LastEntry { nonce, last, is_leader, witnesses, may_lead })
         }
+        Body::Lineage { cluster, lineage } => {
+            let start =
+                |&TermStart { term, prev, nonce }| wire::TermStart { term, prev: Some(log_id_to_wire(prev)), nonce };
+            wire::Body::Lineage(wire::Lineage {
+                cluster: id_to_wire(cluster),
+                committed: Some(log_id_to_wire(lineage.committed)),
+                terms: lineage.terms.iter().map(start).collect(),
+            })
+        }
         // A kind that this crate does not know is sent as a message without a body, which receivers drop.
         _ => return None,
     })
@@ -159,6 +170,16 @@ fn body_from_wire(body: wire::Body) -> Result<Body, Malformed> {
             let witnesses = witnesses.into_iter().map(witness).collect::<Result<_, Malformed>>()?;
             let last = log_id_from_wire(last.unwrap_or_default());
             Body::LastEntry(LastEntry { nonce, last, is_leader, witnesses, may_lead })
+        }
+        wire::Body::Lineage(wire::Lineage { cluster, committed, terms }) => {
+            let start = |wire::TermStart { term, prev, nonce }| TermStart {
+                term,
+                prev: log_id_from_wire(prev.unwrap_or_default()),
+                nonce,
+            };
+            let committed = log_id_from_wire(committed.unwrap_or_default());
+            let lineage = Lineage { committed, terms: terms.into_iter().map(start).collect() };
+            Body::Lineage { cluster: id_from_wire(&cluster, "the cluster id in a Lineage message")?, lineage }
         }
         wire::Body::TimeoutNow(wire::TimeoutNow { session }) => Body::TimeoutNow { session },
         wire::Body::Welcome(wire::Welcome { cluster, receiver }) => {
@@ -248,6 +269,11 @@ mod tests {
         any::<(u64, u128, String)>().prop_map(|(node, incarnation, address)| Witness { node, incarnation, address })
     }
 
+    fn lineage() -> impl Strategy<Value = Lineage> {
+        let start = (any::<[u64; 2]>(), log_id()).prop_map(|([term, nonce], prev)| TermStart { term, prev, nonce });
+        (log_id(), vec(start, 0..4)).prop_map(|(committed, terms)| Lineage { committed, terms: terms.into() })
+    }
+
     fn body() -> impl Strategy<Value = Body> {
         prop_oneof![
             Just(Body::FormationProbe),
@@ -272,6 +298,7 @@ mod tests {
             (log_id(), any::<bool>()).prop_map(|(last, transfer)| Body::RequestVote(VoteRequest { last, transfer })),
             any::<bool>().prop_map(|granted| Body::VoteReply { granted }),
             append().prop_map(Body::Append),
+            (any::<u128>(), lineage()).prop_map(|(cluster, lineage)| Body::Lineage { cluster, lineage }),
             append_reply().prop_map(Body::AppendReply),
             any::<u64>().prop_map(|session| Body::TimeoutNow { session }),
             (1..u128::MAX, 1..u128::MAX).prop_map(|(cluster, receiver)| Body::Welcome { cluster, receiver }),

@@ -5713,7 +5713,7 @@ pub struct RaftMessage {
     pub group: u64,
     #[prost(
         oneof = "raft_message::Body",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
     )]
     pub body: ::core::option::Option<raft_message::Body>,
 }
@@ -5904,6 +5904,30 @@ pub mod raft_message {
         #[prost(string, tag = "3")]
         pub address: ::prost::alloc::string::String,
     }
+    /// The history of a leader's log, which the receiver compares with its own committed entries. Releases up to 0.3.4 drop it.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Lineage {
+        /// 16 bytes, most significant first.
+        #[prost(bytes = "bytes", tag = "1")]
+        pub cluster: ::prost::bytes::Bytes,
+        /// An entry that is known to be committed.
+        #[prost(message, optional, tag = "2")]
+        pub committed: ::core::option::Option<super::LogId>,
+        /// The latest terms that have entries in the log, oldest first. Any of them may be missing.
+        #[prost(message, repeated, tag = "3")]
+        pub terms: ::prost::alloc::vec::Vec<TermStart>,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct TermStart {
+        #[prost(uint64, tag = "1")]
+        pub term: u64,
+        /// The entry that precedes the first one of this term.
+        #[prost(message, optional, tag = "2")]
+        pub prev: ::core::option::Option<super::LogId>,
+        /// A random number that the term's leader chose at startup.
+        #[prost(fixed64, tag = "3")]
+        pub nonce: u64,
+    }
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Body {
         #[prost(message, tag = "4")]
@@ -5944,6 +5968,8 @@ pub mod raft_message {
         LastEntryRequest(LastEntryRequest),
         #[prost(message, tag = "21")]
         LastEntry(LastEntry),
+        #[prost(message, tag = "22")]
+        Lineage(Lineage),
     }
 }
 /// Position of an entry in the log.

@@ -9,7 +9,7 @@ use d_engine_api::admission::Forward;
 use d_engine_api::{ClientError, Result, SnapshotAnswer, SnapshotOffer, SnapshotSink, SnapshotSource};
 use d_engine_core::{KvCommand, LogId, SnapshotMetadata};
 use d_engine_raft::{Input, NodeId, Rejection};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use crate::damage::is_disk_full;
 use crate::event_loop::{Kind, Refusal};
@@ -56,6 +56,7 @@ impl NodeCore {
 
     /// A leader offers a snapshot.
     pub(crate) async fn receive_snapshot(self: &Arc<Self>, offer: SnapshotOffer) -> Result<SnapshotAnswer, String> {
+        let is_heard = self.wait_for_heartbeat(offer.from, offer.term).await;
         if !self.events.takes_calls() || self.view.failure().is_some() {
             return Err(format!("node {} has stopped", self.id()));
         }
@@ -64,12 +65,27 @@ impl NodeCore {
         if self.applied() >= at.index {
             return Ok(SnapshotAnswer::Held(at));
         }
+        if !is_heard {
+            return Err(format!("node {} has not received a heartbeat from node {from} in term {term}", self.id()));
+        }
         self.view.note_incoming_snapshot(at.index);
         let (offered, record) = (metadata.clone(), Record::portable(metadata, digest));
         let job = self.make_room_for(&offered).await?;
         let (turn, offset) = on_store(&self.snapshots, |store| store.begin_receiving(record)).await?;
         let (node, since) = (Arc::clone(self), Instant::now());
         Ok(SnapshotAnswer::Accepted(Box::new(Receiver { node, from, offered, term, turn, offset, since, job })))
+    }
+
+    /// An offer has its own connection, so it can overtake the heartbeat that would show this node to be ahead of its leader.
+    async fn wait_for_heartbeat(&self, leader: NodeId, term: u64) -> bool {
+        let deadline = Instant::now() + self.silence_max();
+        let mut leadership = self.view.leadership();
+        while self.view.status().must_hear_from(leader, term) {
+            if self.view.has_failed() || timeout_at(deadline, leadership.changed()).await.is_err() {
+                return false;
+            }
+        }
+        true
     }
 
     /// Refuses a snapshot unless there is room to receive it and to install it.

@@ -4,6 +4,7 @@
 
 pub(crate) mod checks;
 mod handover;
+mod lineage;
 pub(crate) mod membership;
 mod quota;
 pub(crate) mod revision_bump;
@@ -77,6 +78,7 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
         node.spawn(space::relief::run(rounds(), dir.clone(), sizes));
         node.spawn(sampling::measure_storage(weak()));
         node.spawn(space::quorum::watch(rounds()));
+        node.spawn(lineage::record(rounds()));
         node.spawn(directory::watch(weak(), dir.clone(), store_dirs));
     }
     let identity_file = config.node.identity_file.clone().filter(|_| dir.is_some());
