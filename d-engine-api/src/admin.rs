@@ -62,6 +62,37 @@ pub enum Operation {
     MakeSnapshot,
     /// Asks the leader to start a consistency check, and does not wait for it. `verify` also waits for the verdict.
     Check,
+    /// A membership change that is meant for one data directory of its member; see [`Operation::pinned`].
+    #[non_exhaustive]
+    Pinned {
+        /// The ID of that data directory.
+        incarnation: u128,
+        /// The change.
+        operation: Box<Operation>,
+    },
+}
+
+impl Operation {
+    /// Restricts a promotion, removal, replacement or move to the member with this [`incarnation`](crate::MemberStatus::incarnation).
+    ///
+    /// If the member has another one by the time the request arrives, it is rejected with [`MembershipError::OtherIncarnation`].
+    /// Releases up to 0.3.4 ignore the restriction. For other operations, and for the incarnation 0, this does nothing.
+    #[must_use]
+    pub fn pinned(self, incarnation: u128) -> Self {
+        match self {
+            _ if incarnation == 0 => self,
+            Self::Promote { .. } | Self::Remove { .. } | Self::Replace { .. } | Self::Move { .. } => {
+                Self::Pinned { incarnation, operation: Box::new(self) }
+            }
+            Self::Pinned { operation, .. } => Self::Pinned { incarnation, operation },
+            _ => self,
+        }
+    }
+
+    /// Returns the operation without its [restriction](Self::pinned) to an incarnation.
+    pub fn unpinned(&self) -> &Self {
+        if let Self::Pinned { operation, .. } = self { operation } else { self }
+    }
 }
 
 /// The result of a successful [`Operation`]. Results with the same `index` are equal, whichever operation they come from.
@@ -73,12 +104,14 @@ pub struct Operated {
     pub index: u64,
     /// After [`Operation::Replace`]: the new member votes, or will be promoted. Releases up to 0.3.3 never set it.
     pub will_vote: bool,
+    /// After an addition or a replacement: the new member's incarnation. Otherwise, and from releases up to 0.3.4, it is 0.
+    pub incarnation: u128,
 }
 
 impl Operated {
     /// Creates a result with the given log index.
     pub fn new(index: u64) -> Self {
-        Self { index, will_vote: false }
+        Self { index, will_vote: false, incarnation: 0 }
     }
 }
 
@@ -209,5 +242,11 @@ pub enum MembershipError {
         node: u64,
         /// A description of the cause.
         why: String,
+    },
+    /// The operation is [pinned](Operation::pinned) to another data directory than the member has.
+    #[error("node {node} was replaced or added again since the request was made; check the member list")]
+    OtherIncarnation {
+        /// The member.
+        node: u64,
     },
 }

@@ -341,6 +341,7 @@ impl MembershipError {
             }
             ChangeError::UnknownMember { node } => Self::UnknownMember { node },
             ChangeError::AlreadyMember { node } => Self::AlreadyMember { node },
+            ChangeError::OtherIncarnation { node } => Self::OtherIncarnation { node },
             ChangeError::NoVoters => Self::LastVoter { node },
             ChangeError::NotCaughtUp { node, matched, last } => Self::NotCaughtUp { node, matched, last },
             ChangeError::TooOld { node, offers, needs } => {

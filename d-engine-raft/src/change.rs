@@ -65,6 +65,13 @@ pub enum Change {
         /// The timeout in milliseconds.
         min_ms: u64,
     },
+    /// Make a change unless its [subject](Change::subject) is now a member with another incarnation.
+    Pinned {
+        /// The incarnation that the change is meant for.
+        incarnation: u128,
+        /// The change.
+        change: Box<Change>,
+    },
 }
 
 /// The reason why a membership change was rejected. Nothing has changed.
@@ -132,12 +139,31 @@ pub enum ChangeError {
         /// Level of the cluster.
         needs: u32,
     },
+    /// The change is pinned to another incarnation than the member has.
+    #[error("node {node} was replaced or added again since the request was made; check the member list")]
+    OtherIncarnation {
+        /// The member.
+        node: NodeId,
+    },
 }
 
 impl Change {
     /// Whether `membership` already reflects this change.
     pub fn is_done_in(&self, membership: &Membership) -> bool {
         self.target(membership).is_ok_and(|target| target == *membership)
+    }
+
+    /// The member that this change is about. For a replacement, that is the old one.
+    pub fn subject(&self) -> Option<NodeId> {
+        match self {
+            Self::AddLearner { node, .. }
+            | Self::Promote { node }
+            | Self::Remove { node }
+            | Self::Replace { old: node, .. }
+            | Self::SetAddress { node, .. } => Some(*node),
+            Self::Pinned { change, .. } => change.subject(),
+            Self::SetVoters { .. } | Self::RaiseFeatureLevel { .. } | Self::ShareElectionTimeout { .. } => None,
+        }
     }
 
     /// The membership after this change. It equals `current` if the change has already been made.
@@ -166,6 +192,16 @@ impl Change {
                 target.settings.feature_level = target.settings.feature_level.max(*level);
             }
             Self::ShareElectionTimeout { min_ms } => target.settings.election_timeout_min_ms = *min_ms,
+            Self::Pinned { incarnation, change } => {
+                // A retried replacement finds the incarnation that it has added.
+                let is_retry = matches!(**change, Self::Replace { .. }) && change.is_done_in(current);
+                return match change.subject().and_then(|node| current.member(node)) {
+                    Some(member) if member.incarnation != *incarnation && !is_retry => {
+                        Err(ChangeError::OtherIncarnation { node: member.node })
+                    }
+                    _ => change.target(current),
+                };
+            }
         }
         target.members.sort_by_key(|member| member.node);
         if target.voters().next().is_none() {
@@ -309,6 +345,22 @@ mod tests {
         let replace = |old, incarnation| Change::Replace { old, node: 2, incarnation, address: "a:1".into() };
         assert_eq!(refusal(replace(9, 7)), ChangeError::UnknownMember { node: 9 });
         assert_eq!(refusal(replace(1, 2)), ChangeError::AlreadyMember { node: 2 });
+    }
+
+    #[test]
+    fn a_pinned_change_affects_only_its_incarnation_and_can_be_retried() {
+        let current = membership(&[1], &[2]);
+        for change in [
+            Change::Promote { node: 2 },
+            Change::Remove { node: 2 },
+            Change::SetAddress { node: 2, address: "b:1".into() },
+            Change::Replace { old: 2, node: 2, incarnation: 7, address: "a:1".into() },
+        ] {
+            let pinned = |incarnation| Change::Pinned { incarnation, change: change.clone().into() };
+            assert_eq!(pinned(9).target(&current), Err(ChangeError::OtherIncarnation { node: 2 }));
+            assert_eq!(pinned(2).target(&current), change.target(&current));
+            assert!(pinned(2).is_done_in(&change.target(&current).unwrap()), "{change:?}");
+        }
     }
 
     #[test]

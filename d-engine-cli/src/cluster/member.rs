@@ -21,6 +21,8 @@ const SILENCE: Duration = Duration::from_secs(1);
 const START: Duration = Duration::from_secs(3);
 /// Another leader is elected within this time.
 const ELECTION: Duration = Duration::from_secs(3);
+/// An incarnation that no member has. A request about a node that is not a member must not affect one that is added meanwhile.
+const NOBODY: u128 = u128::MAX;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Member {
@@ -82,7 +84,9 @@ pub(crate) async fn member(command: Member) -> Result<(), Failure> {
             add(&client, node, Operation::AddLearner { node, address, promote: !learner }, !learner).await
         }
         Member::Promote(OfMember { node, client }) => {
-            change(&client, Operation::Promote { node }, &format!("node {node} is now a voter")).await
+            let status = status_after_election(&client.connect()?, Instant::now()).await?;
+            let promote = Operation::Promote { node }.pinned(incarnation_of(node, &status));
+            change(&client, promote, &format!("node {node} is now a voter")).await
         }
         Member::Remove(OfMember { node, client }) => {
             let status = status_of_leader(&client.connect()?).await?;
@@ -91,10 +95,11 @@ pub(crate) async fn member(command: Member) -> Result<(), Failure> {
                 true => format!("removed node {node}"),
                 false => format!("node {node} is not a member of this cluster; nothing to do"),
             };
-            change(&client, Operation::Remove { node }, &done).await
+            change(&client, Operation::Remove { node }.pinned(incarnation_of(node, &status)), &done).await
         }
         Member::Replace { old, new, address, force, client } => {
             let connection = client.connect()?;
+            let incarnation = incarnation_of(old, &status_after_election(&connection, Instant::now()).await?);
             let address = match address {
                 Some(address) => address,
                 None => address_of(&connection, old).await?,
@@ -107,12 +112,13 @@ pub(crate) async fn member(command: Member) -> Result<(), Failure> {
             }
             let promote = replaces_voter(&connection, old, new).await?;
             if old != new && has_joined_next_to(&connection, old, new, &address).await {
-                connection.operate(Operation::Remove { node: old }).await.or_check(CHECK)?;
+                connection.operate(Operation::Remove { node: old }.pinned(incarnation)).await.or_check(CHECK)?;
                 print_error(format_args!("node {new} has already joined the cluster; removed node {old}"));
                 let added = add(&client, new, Operation::AddLearner { node: new, address, promote }, promote).await;
                 return added.map_err(|failure| Failure { exit: Exit::Unknown, ..failure });
             }
-            add(&client, new, Operation::Replace { old, node: new, address, promote }, promote).await
+            add(&client, new, Operation::Replace { old, node: new, address, promote }.pinned(incarnation), promote)
+                .await
         }
     }
 }
@@ -134,7 +140,7 @@ async fn add(client: &ClientArguments, node: u64, operation: Operation, votes: b
     // After an interrupted replacement or an automatic rejoin, only the leader knows that a learner is meant to vote.
     if !votes && !added.will_vote {
         print_kind(client, &connection, node, added.index).await;
-        if matches!(operation, Operation::Replace { .. }) {
+        if matches!(operation.unpinned(), Operation::Replace { .. }) {
             let command = client.with_endpoints(format!("d-engine member promote {node}"));
             print_error(format_args!(
                 "the leader reports no pending promotion. If node {node} should vote, run `{command}` before you replace \
@@ -144,13 +150,16 @@ async fn add(client: &ClientArguments, node: u64, operation: Operation, votes: b
         return Ok(());
     }
     print_error(format_args!("node {node} is a learner and is catching up"));
+    // An older leader does not report it.
+    let mut incarnation = Some(added.incarnation).filter(|incarnation| *incarnation != 0);
     let mut shown = String::new();
     let mut last_progress = Instant::now();
     loop {
         // During an election nobody leads for a moment.
         if let Ok(status) = status_of_leader(&connection).await {
-            let Some(member) = status.members.iter().find(|member| member.node == node) else {
-                return Err(Failure::new(format!("node {node} was removed while it was catching up"))
+            let listed = status.members.iter().find(|member| member.node == node);
+            let Some(member) = listed.filter(|it| it.incarnation == *incarnation.get_or_insert(it.incarnation)) else {
+                return Err(Failure::new(format!("node {node} was removed or replaced while it was catching up"))
                     .next("d-engine member list"));
             };
             if member.is_voter() {
@@ -164,7 +173,7 @@ async fn add(client: &ClientArguments, node: u64, operation: Operation, votes: b
             }
             if member.matched.is_some_and(|matched| matched >= status.commit) {
                 // The leader does this itself, unless leadership has moved since.
-                let _ = connection.operate(Operation::Promote { node }).await;
+                let _ = connection.operate(Operation::Promote { node }.pinned(member.incarnation)).await;
             }
         }
         if last_progress.elapsed() > client.timeout().max(Duration::from_secs(30)) {
@@ -253,6 +262,10 @@ fn row(member: &MemberStatus, status: &NodeStatus) -> Vec<String> {
         None => String::new(),
     };
     vec![member.node.to_string(), member.address.clone(), member.kind.clone(), behind, note]
+}
+
+fn incarnation_of(node: u64, status: &NodeStatus) -> u128 {
+    status.members.iter().find(|member| member.node == node).map_or(NOBODY, |member| member.incarnation)
 }
 
 async fn address_of(connection: &Client, node: u64) -> Result<String, Failure> {

@@ -21,8 +21,8 @@ use crate::network::Network;
 use crate::tls::{ClientTls, NodeTls, Security, TlsError};
 use crate::wire::channel::host_and_port;
 use crate::wire::convert::{
-    detail_to_error, inspection_from_wire, mode_to_wire, operation_to_wire, reply_from_wire, report_from_wire,
-    status_from_wire,
+    detail_to_error, inspection_from_wire, mode_to_wire, operated_from_wire, operation_to_wire, reply_from_wire,
+    report_from_wire, status_from_wire,
 };
 use crate::wire::credentials::Credentials;
 use crate::wire::dial::addresses_of;
@@ -242,9 +242,7 @@ impl Connection {
     /// was changed.
     pub async fn operate(&self, operation: Operation, forwarded: bool, deadline: Instant) -> Result<Operated> {
         match self.call(Op::Operation(operation_to_wire(operation, forwarded)), deadline).await? {
-            Outcome::Operated(v1::Operated { index, will_vote }) => {
-                Ok(crate::wire::filled!(Operated { index, will_vote }))
-            }
+            Outcome::Operated(done) => operated_from_wire(done).map_err(|error| no_answer(true, &error.to_string())),
             _ => Err(no_answer(true, "the node sent an unrecognized response")),
         }
     }

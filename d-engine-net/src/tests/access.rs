@@ -117,7 +117,11 @@ async fn every_service_asks_for_a_token_and_for_the_right() {
     check!("tt---yy", "all keys", WatchClient.open(v1::WatchRequest::default()));
     check!("ttyyyyy", "", ClusterClient.status(v1::StatusRequest::default()));
     let operation = || Some(v1::operation::Operation::Promote(v1::operation::Promote { node: 2 }));
-    check!("tt---yy", "a member", ClusterClient.operate(v1::Operation { operation: operation(), forwarded: true }));
+    check!(
+        "tt---yy",
+        "a member",
+        ClusterClient.operate(v1::Operation { operation: operation(), forwarded: true, ..Default::default() })
+    );
     // The fake node has none to give.
     check!("tt---??", "", SnapshotsClient.fetch(v1::FetchSnapshot { local: true }));
     check!("tt---yy", "", AccessClient.turn_on(v1::AccessTurnOnRequest { user: user() }));

@@ -53,6 +53,7 @@ impl Goal {
             Change::AddLearner { node, incarnation, .. } | Change::Replace { node, incarnation, .. } => {
                 Self::Member { node: *node, incarnation: *incarnation }
             }
+            Change::Pinned { change, .. } => Self::of(change),
             Change::Promote { node } => Self::Voter { node: *node },
             Change::Remove { node } => Self::Absent { node: *node },
             Change::SetVoters { voters } => Self::Voters { nodes: voters.clone() },

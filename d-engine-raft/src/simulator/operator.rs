@@ -187,16 +187,7 @@ impl World {
 
     /// Requests a membership change at `node`, and returns the request id.
     pub(super) fn request_change(&mut self, node: NodeId, base: Option<u64>, change: Change) -> Result<u64, Breach> {
-        let (asks, number, bits) = match &change {
-            Change::AddLearner { node, .. } => (Asks::AddLearner, *node, 0),
-            Change::Promote { node } => (Asks::Promote, *node, 0),
-            Change::Remove { node } => (Asks::Remove, *node, 0),
-            Change::Replace { old, node, .. } => (Asks::Replace, *old, *node),
-            Change::SetVoters { voters } => (Asks::SetVoters, 0, voters.iter().fold(0, |bits, node| bits | 1 << node)),
-            Change::SetAddress { node, .. } => (Asks::SetAddress, *node, 0),
-            Change::RaiseFeatureLevel { level } => (Asks::SetAddress, 0, u64::from(*level)),
-            Change::ShareElectionTimeout { min_ms } => (Asks::SetAddress, 0, *min_ms),
-        };
+        let (asks, number, bits) = traced(&change);
         if let Change::AddLearner { node, .. } | Change::Replace { node, .. } = &change {
             // Lose it before its first entry, or soon after.
             self.maybe_lose_soon(Some(*node), 3, 20 * self.profile.delay_max);
@@ -229,5 +220,20 @@ impl World {
                 }
             }
         }
+    }
+}
+
+/// The kind of a change and its two numbers, as the trace records them.
+fn traced(change: &Change) -> (Asks, u64, u64) {
+    match change {
+        Change::AddLearner { node, .. } => (Asks::AddLearner, *node, 0),
+        Change::Promote { node } => (Asks::Promote, *node, 0),
+        Change::Remove { node } => (Asks::Remove, *node, 0),
+        Change::Replace { old, node, .. } => (Asks::Replace, *old, *node),
+        Change::SetVoters { voters } => (Asks::SetVoters, 0, voters.iter().fold(0, |bits, node| bits | 1 << node)),
+        Change::SetAddress { node, .. } => (Asks::SetAddress, *node, 0),
+        Change::RaiseFeatureLevel { level } => (Asks::SetAddress, 0, u64::from(*level)),
+        Change::ShareElectionTimeout { min_ms } => (Asks::SetAddress, 0, *min_ms),
+        Change::Pinned { change, .. } => traced(change),
     }
 }

@@ -299,3 +299,34 @@ async fn a_leader_that_replays_an_old_promotion_does_not_promote_a_demoted_membe
     assert!(!is_pending(1) && lists(&nodes[0], &nodes[2], "learner"));
     shut_down(nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_delayed_change_does_not_affect_the_next_incarnation_of_its_member() {
+    let (three, mut nodes) = Three::start(false).await;
+    let former = nodes[2].status().incarnation;
+    operate(&nodes[0], Operation::Remove { node: 3 }.pinned(former)).await;
+    shut_down(nodes.pop()).await;
+    let mut learner = three.elsewhere(3).join(three.places.address(1));
+    learner.cluster.learner = true;
+    nodes.push(start(learner).await);
+    has_the_write(&nodes[2]).await;
+
+    let moved = Operation::Move { node: 3, address: three.places.address(3).to_owned() };
+    for delayed in [Operation::Promote { node: 3 }, Operation::Remove { node: 3 }, moved] {
+        let refusal = eventually(|| async {
+            match nodes[1].operate(delayed.clone().pinned(former)).await.unwrap_err() {
+                refusal @ d_engine::ClientError::Rejected { .. } => Ok(refusal.to_string()),
+                error => Err(error),
+            }
+        });
+        assert!(refusal.await.contains("node 3 was replaced or added again"), "{delayed:?}");
+    }
+    assert!(lists(&nodes[0], &nodes[2], "learner"));
+
+    let add = Operation::AddLearner { node: 3, address: three.places.address(4).to_owned(), promote: false };
+    let added = eventually(|| nodes[1].operate(add.clone())).await;
+    assert_eq!(added.incarnation, nodes[2].status().incarnation);
+    operate(&nodes[1], Operation::Promote { node: 3 }.pinned(added.incarnation)).await;
+    until_it_votes(&nodes[2]).await;
+    shut_down(nodes).await;
+}

@@ -94,6 +94,7 @@ impl Action {
             Operation::Transfer { to } => Self::new("leader.transfer").on(to),
             Operation::MakeSnapshot => Self::new("snapshot.make"),
             Operation::Check => Self::new("cluster.verify"),
+            Operation::Pinned { operation, .. } => Self::of_operation(operation),
         }
     }
 }

@@ -3,9 +3,11 @@
 use tonic::{Request, Response, Status};
 
 use super::admission::caller_of;
+use crate::api::Result;
 use crate::api::admission::{Caller, Forward, Gate};
-use crate::api::{Operated, Result};
-use crate::wire::convert::{error_to_status, inspection_to_wire, operation_from_wire, report_to_wire};
+use crate::wire::convert::{
+    error_to_status, inspection_to_wire, operated_to_wire, operation_from_wire, report_to_wire,
+};
 use crate::wire::v1;
 
 pub(crate) struct ClusterService {
@@ -30,8 +32,7 @@ pub(crate) async fn status(caller: &Caller, request: v1::StatusRequest) -> Resul
 /// Carries out an operator's request.
 pub(crate) async fn operate(caller: &Caller, request: v1::Operation) -> Result<v1::Operated> {
     let (operation, forwarded) = operation_from_wire(request)?;
-    let Operated { index, will_vote, .. } = caller.operate(operation, Forward::unless(forwarded)).await?;
-    Ok(v1::Operated { index, will_vote })
+    caller.operate(operation, Forward::unless(forwarded)).await.map(operated_to_wire)
 }
 
 /// Answers what the node finds out about its machine and its way to the others.

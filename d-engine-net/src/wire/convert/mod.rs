@@ -29,7 +29,7 @@ pub(crate) use kv::{
     result_to_wire, txn_from_wire, watch_from_wire, watch_message_from_wire, watch_message_to_wire, watch_to_wire,
 };
 pub(crate) use message::{hello_from_wire, hello_to_wire, message_from_wire, message_to_wire};
-pub(crate) use operation::{operation_from_wire, operation_to_wire};
+pub(crate) use operation::{operated_from_wire, operated_to_wire, operation_from_wire, operation_to_wire};
 pub(crate) use snapshot::{
     chunk_from_wire, chunk_to_wire, head_from_wire, head_to_wire, offer_from_wire, offer_to_wire,
 };

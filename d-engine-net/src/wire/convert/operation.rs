@@ -1,7 +1,7 @@
 //! Conversions for admin operations and rejected membership changes.
 
-use super::Malformed;
-use crate::api::{MembershipError, Operation, Reason};
+use super::{Malformed, id_or, id_to_wire};
+use crate::api::{MembershipError, Operated, Operation, Reason};
 use crate::wire::v1;
 use crate::wire::v1::membership_refusal::Kind;
 use crate::wire::v1::operation as wire;
@@ -22,13 +22,17 @@ pub(crate) fn operation_to_wire(operation: Operation, forwarded: bool) -> v1::Op
         Operation::Transfer { to } => Wire::Transfer(wire::Transfer { to }),
         Operation::MakeSnapshot => Wire::MakeSnapshot(wire::MakeSnapshot {}),
         Operation::Check => Wire::Check(wire::Check {}),
-        _ => return v1::Operation { operation: None, forwarded },
+        Operation::Pinned { incarnation, operation, .. } => {
+            return v1::Operation { incarnation: id_to_wire(incarnation), ..operation_to_wire(*operation, forwarded) };
+        }
+        _ => return v1::Operation { forwarded, ..Default::default() },
     };
-    v1::Operation { operation: Some(operation), forwarded }
+    v1::Operation { operation: Some(operation), forwarded, ..Default::default() }
 }
 
 pub(crate) fn operation_from_wire(operation: v1::Operation) -> Result<(Operation, bool), Malformed> {
     let forwarded = operation.forwarded;
+    let incarnation = id_or(0, &operation.incarnation, "the incarnation in an operation")?;
     let operation = match operation.operation.ok_or_else(|| Malformed::missing("the operation"))? {
         Wire::AddLearner(wire::AddLearner { node, address, promote }) => {
             Operation::AddLearner { node, address, promote }
@@ -43,7 +47,19 @@ pub(crate) fn operation_from_wire(operation: v1::Operation) -> Result<(Operation
         Wire::MakeSnapshot(wire::MakeSnapshot {}) => Operation::MakeSnapshot,
         Wire::Check(wire::Check {}) => Operation::Check,
     };
-    Ok((operation, forwarded))
+    Ok((operation.pinned(incarnation), forwarded))
+}
+
+pub(crate) fn operated_to_wire(Operated { index, will_vote, incarnation, .. }: Operated) -> v1::Operated {
+    let incarnation = if incarnation == 0 { Default::default() } else { id_to_wire(incarnation) };
+    v1::Operated { index, will_vote, incarnation }
+}
+
+pub(crate) fn operated_from_wire(
+    v1::Operated { index, will_vote, incarnation }: v1::Operated,
+) -> Result<Operated, Malformed> {
+    let incarnation = id_or(0, &incarnation, "the incarnation of a new member")?;
+    Ok(crate::wire::filled!(Operated { index, will_vote, incarnation }))
 }
 
 #[deny(clippy::wildcard_enum_match_arm, reason = "every variant needs a wire form")]
@@ -59,6 +75,7 @@ pub(super) fn membership_to_wire(error: MembershipError) -> v1::MembershipRefusa
         E::UnknownMember { node } => refusal(Kind::UnknownMember, node, &[], vec![]),
         E::AlreadyMember { node } => refusal(Kind::AlreadyMember, node, &[], vec![]),
         E::OtherDirectory { node } => refusal(Kind::OtherDirectory, node, &[], vec![]),
+        E::OtherIncarnation { node } => refusal(Kind::OtherIncarnation, node, &[], vec![]),
         E::LastVoter { node } => refusal(Kind::LastVoter, node, &[], vec![]),
         E::QuorumLost { node, voters, answering, needed } => {
             refusal(Kind::QuorumLost, node, &[voters, answering, needed], vec![])
@@ -86,6 +103,7 @@ pub(super) fn membership_from_wire(refusal: v1::MembershipRefusal) -> Reason {
         Ok(Kind::UnknownMember) => E::UnknownMember { node },
         Ok(Kind::AlreadyMember) => E::AlreadyMember { node },
         Ok(Kind::OtherDirectory) => E::OtherDirectory { node },
+        Ok(Kind::OtherIncarnation) => E::OtherIncarnation { node },
         Ok(Kind::LastVoter) => E::LastVoter { node },
         Ok(Kind::QuorumLost) => E::QuorumLost { node, voters: number(0), answering: number(1), needed: number(2) },
         Ok(Kind::NotCaughtUp) => E::NotCaughtUp { node, matched: number(0), last: number(1) },
@@ -117,6 +135,7 @@ mod tests {
         let operations = [
             Operation::AddLearner { node: 4, address: address(), promote: true },
             Operation::Promote { node: 4 },
+            Operation::Promote { node: 4 }.pinned(1 << 100),
             Operation::Remove { node: 4 },
             Operation::Replace { old: 3, node: 4, address: address(), promote: false },
             Operation::Move { node: 4, address: address() },
@@ -141,6 +160,7 @@ mod tests {
             E::UnknownMember { node: 4 },
             E::AlreadyMember { node: 4 },
             E::OtherDirectory { node: 4 },
+            E::OtherIncarnation { node: 4 },
             E::LastVoter { node: 4 },
             E::QuorumLost { node: 4, voters: 2, answering: 1, needed: 2 },
             E::NotCaughtUp { node: 4, matched: 7, last: 9 },

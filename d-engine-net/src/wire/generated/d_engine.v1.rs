@@ -3279,6 +3279,10 @@ pub struct Operation {
     /// The node must not pass this on to the leader; if it does not lead, it answers NotLeader.
     #[prost(bool, tag = "15")]
     pub forwarded: bool,
+    /// The data directory of the member to promote, remove, replace or move: 16 bytes, most significant first; empty: any. The operation
+    /// is refused if the member has another one. Releases up to 0.3.4 ignore it.
+    #[prost(bytes = "bytes", tag = "16")]
+    pub incarnation: ::prost::bytes::Bytes,
     #[prost(oneof = "operation::Operation", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub operation: ::core::option::Option<operation::Operation>,
 }
@@ -3364,7 +3368,7 @@ pub mod operation {
         Check(Check),
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Operated {
     /// Index of the configuration that is now in force, or of the snapshot's last entry; 0 for a transfer.
     #[prost(uint64, tag = "1")]
@@ -3372,6 +3376,9 @@ pub struct Operated {
     /// After a replacement: the new member votes, or will be promoted. Releases up to 0.3.3 never set it.
     #[prost(bool, tag = "2")]
     pub will_vote: bool,
+    /// After an addition or a replacement: the new member's data directory, 16 bytes. Releases up to 0.3.4 never set it.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub incarnation: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {
@@ -4662,6 +4669,8 @@ pub mod membership_refusal {
         OtherNode = 12,
         /// Texts: cause.
         NotTransferred = 13,
+        /// The member has another data directory than the operation names.
+        OtherIncarnation = 14,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -4684,6 +4693,7 @@ pub mod membership_refusal {
                 Self::OtherCluster => "KIND_OTHER_CLUSTER",
                 Self::OtherNode => "KIND_OTHER_NODE",
                 Self::NotTransferred => "KIND_NOT_TRANSFERRED",
+                Self::OtherIncarnation => "KIND_OTHER_INCARNATION",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -4703,6 +4713,7 @@ pub mod membership_refusal {
                 "KIND_OTHER_CLUSTER" => Some(Self::OtherCluster),
                 "KIND_OTHER_NODE" => Some(Self::OtherNode),
                 "KIND_NOT_TRANSFERRED" => Some(Self::NotTransferred),
+                "KIND_OTHER_INCARNATION" => Some(Self::OtherIncarnation),
                 _ => None,
             }
         }

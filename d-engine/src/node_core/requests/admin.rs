@@ -27,7 +27,7 @@ impl NodeCore {
         }
         if let Operation::AddLearner { address, .. }
         | Operation::Replace { address, .. }
-        | Operation::Move { address, .. } = &operation
+        | Operation::Move { address, .. } = operation.unpinned()
             && printable(address) != *address
         {
             return Err(ClientError::malformed(format!("{address:?} is not a valid address; use host:port")));
@@ -47,7 +47,7 @@ impl NodeCore {
             };
             match attempt {
                 Ok(Attempt::Done(mut done)) => {
-                    done.will_vote |= matches!(operation, Operation::Replace { promote: true, .. });
+                    done.will_vote |= matches!(operation.unpinned(), Operation::Replace { promote: true, .. });
                     self.promote_later(&operation, term, done);
                     return Ok(done);
                 }
@@ -68,6 +68,10 @@ impl NodeCore {
         if status.leader != Some(status.node) && status.failure.is_none() {
             return Ok(Attempt::NotLeader);
         }
+        let (pin, operation) = match operation {
+            Operation::Pinned { incarnation, operation, .. } => (Some(*incarnation), &mut **operation),
+            operation => (None, operation),
+        };
         let change = match operation.clone() {
             Operation::AddLearner { node, address, promote } => {
                 let incarnation = self.probe(node, &address, &status, None).await?;
@@ -117,12 +121,24 @@ impl NodeCore {
                 return Err(Reason::Unsupported { why }.into());
             }
         };
-        if let Change::AddLearner { incarnation, .. } | Change::Replace { incarnation, .. } = change
+        let added = match change {
+            Change::AddLearner { incarnation, .. } | Change::Replace { incarnation, .. } => Some(incarnation),
+            _ => None,
+        };
+        if let Some(incarnation) = added
             && let Attempt::NotLeader = self.prepare_promotion(operation, incarnation, deadline).await?
         {
             return Ok(Attempt::NotLeader);
         }
-        self.change(change, deadline).await
+        let change = match pin {
+            Some(incarnation) => Change::Pinned { incarnation, change: change.into() },
+            None => change,
+        };
+        let mut attempt = self.change(change, deadline).await?;
+        if let Attempt::Done(done) = &mut attempt {
+            done.incarnation = added.unwrap_or(0);
+        }
+        Ok(attempt)
     }
 
     /// Refuses to list `node` at the address of another voter than `leaving`. Only one of the two could ever respond.
@@ -158,12 +174,7 @@ impl NodeCore {
     }
 
     pub(crate) async fn change(&self, change: Change, deadline: Instant) -> Result<Attempt<Operated>> {
-        // The node that the change is about, for its errors.
-        let node = match change {
-            Change::AddLearner { node, .. } | Change::Promote { node } | Change::Remove { node } => node,
-            Change::Replace { old: node, .. } | Change::SetAddress { node, .. } => node,
-            _ => 0,
-        };
+        let node = change.subject().unwrap_or(0);
         let term = self.view.status().term;
         let reply = self.serving()?.change(change)?;
         let reply = tokio::time::timeout_at(deadline, reply).await.unwrap_or(Err(Refusal::TimedOut));

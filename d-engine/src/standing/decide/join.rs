@@ -210,7 +210,8 @@ pub(super) fn rejoin<'a>(
     if me.owns(member) {
         // A leader of a released version forgets that the learner is meant to vote.
         let is_due = was_voter && matches!(me.phase, Phase::Running { has_state: true, .. });
-        return (Standing::Joining, is_due.then_some(Action::Operate(leader, Operation::Promote { node })));
+        let promote = Operation::Promote { node }.pinned(member.incarnation);
+        return (Standing::Joining, is_due.then_some(Action::Operate(leader, promote)));
     }
     memory.note_listing(leader.status(), member, now);
     let needed = me.silence_needed();
@@ -231,7 +232,7 @@ pub(super) fn rejoin<'a>(
         (waiting, Some(Action::Record(marker)))
     } else {
         let replace = Operation::Replace { old: node, node, address: member.address.clone(), promote };
-        (Standing::Joining, Some(Action::Operate(leader, replace)))
+        (Standing::Joining, Some(Action::Operate(leader, replace.pinned(member.incarnation))))
     }
 }
 

@@ -132,7 +132,7 @@ fn letter(me: &Me<'_>, mut seen: Survey) -> char {
         (_, Some(Action::Start { .. })) => 'J',
         (_, Some(Action::Record(_))) => 'M',
         (_, Some(Action::Operate(_, Operation::AddLearner { .. }))) => 'a',
-        (_, Some(Action::Operate(_, Operation::Replace { .. }))) => 'R',
+        (_, Some(Action::Operate(_, it))) if matches!(it.unpinned(), Operation::Replace { .. }) => 'R',
         (_, Some(Action::Operate(..))) => 'P',
         (Standing::Founding(_), _) => 'f',
         (Standing::Joining, _) => 'j',

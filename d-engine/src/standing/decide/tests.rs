@@ -105,7 +105,7 @@ async fn every_combination_keeps_the_rules_and_every_wait_has_advice() {
                 (Standing::Founding(_), Some(Action::Start { .. })) => {
                     marker.is_none() && identity.is_none() && (at.is_none() || !layout.addresses().is_empty())
                 }
-                (_, Some(Action::Operate(_, Operation::Replace { .. }))) => {
+                (_, Some(Action::Operate(_, it))) if matches!(it.unpinned(), Operation::Replace { .. }) => {
                     is_mine && is_here && leads && marker.is_some() && second == 60
                 }
                 (_, Some(Action::Operate(_, Operation::AddLearner { .. }))) => is_mine && !is_here,

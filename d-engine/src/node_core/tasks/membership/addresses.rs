@@ -74,7 +74,7 @@ impl NodeCore {
                 if let Some(member) = member.filter(|member| member.address != address)
                     && (node == status.node || has_the_members_log(&*self.transport, member, &address, status).await)
                 {
-                    self.move_member(node, address, leads).await;
+                    self.move_member(member, address, leads).await;
                 }
             }
         }
@@ -96,13 +96,15 @@ impl NodeCore {
             if lock(&self.addresses).is_settled(member.node, &found)
                 && has_the_members_log(&*self.transport, member, &found, status).await
             {
-                self.move_member(member.node, found, leads).await;
+                self.move_member(member, found, leads).await;
             }
         }
     }
 
-    async fn move_member(self: &Arc<Self>, node: NodeId, address: String, leads: bool) {
-        match self.operate(Operation::Move { node, address: address.clone() }, Forward::unless(leads)).await {
+    async fn move_member(self: &Arc<Self>, member: &Member, address: String, leads: bool) {
+        let node = member.node;
+        let operation = Operation::Move { node, address: address.clone() }.pinned(member.incarnation);
+        match self.operate(operation, Forward::unless(leads)).await {
             Ok(_) => {
                 lock(&self.addresses).refusals.remove(&node);
                 tracing::info!(node, address, "a member's address has changed");

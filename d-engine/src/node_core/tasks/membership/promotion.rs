@@ -32,7 +32,7 @@ struct Promotion {
     index: u64,
     /// This node's term before it made the request. The leader of a later term may not know of the request.
     term: u64,
-    /// The learner's data directory when this node first saw that membership.
+    /// The learner's data directory. An older leader does not report it, so it is then taken from that membership.
     incarnation: Option<u128>,
     /// The index at which this task last recorded the promotion, which may not be applied yet.
     recorded_at: Option<u64>,
@@ -139,11 +139,12 @@ impl NodeCore {
     /// node's term before it made the request.
     pub(crate) fn promote_later(self: &Arc<Self>, operation: &Operation, term: u64, done: Operated) {
         if let Operation::AddLearner { node, promote: true, .. } | Operation::Replace { node, promote: true, .. } =
-            *operation
+            *operation.unpinned()
             && lock(&self.promotions).insert((node, done.index))
         {
+            let incarnation = Some(done.incarnation).filter(|incarnation| *incarnation != 0);
             let promotion =
-                Promotion { node, index: done.index, term, incarnation: None, recorded_at: None, has_warned: false };
+                Promotion { node, index: done.index, term, incarnation, recorded_at: None, has_warned: false };
             self.spawn(promotion.run(Rounds::of(self)));
         }
     }
@@ -194,13 +195,16 @@ impl Promotion {
                     }
                     return Some(CHECK_INTERVAL);
                 }
-                (core.change(Change::Promote { node }, core.deadline()).await, CHECK_INTERVAL)
+                let promote =
+                    Change::Pinned { incarnation: member.incarnation, change: Change::Promote { node }.into() };
+                (core.change(promote, core.deadline()).await, CHECK_INTERVAL)
             }
             // A node that asked to join did not know the cluster's term, so it asks as soon as it has caught up.
             Some(leader)
                 if node == status.node && core.has_state() || node != status.node && status.term != self.term =>
             {
-                (core.transport.operate(leader, &Operation::Promote { node }, core.deadline()).await, REQUEST_INTERVAL)
+                let promote = Operation::Promote { node }.pinned(member.incarnation);
+                (core.transport.operate(leader, &promote, core.deadline()).await, REQUEST_INTERVAL)
             }
             _ => return Some(CHECK_INTERVAL),
         };

@@ -110,7 +110,7 @@ impl Task {
         node.view.refuse_to_found(!standing.may_found());
         if let Some(Action::Operate(member, operation)) = &action {
             match member.operate(operation.clone()).await {
-                Ok(_) if matches!(operation, Operation::Replace { .. }) => reached("admitted"),
+                Ok(_) if matches!(operation.unpinned(), Operation::Replace { .. }) => reached("admitted"),
                 Ok(done) => node.promote_later(operation, 0, done),
                 Err(error) => standing = refused(&self.me(node), member, &error),
             }
