@@ -8,7 +8,7 @@ use super::check::check_host_port;
 /// An entry of `cluster.seeds`.
 pub(crate) struct Seed<'a> {
     /// An ID that cannot be parsed is 0, which the check refuses.
-    written_id: Option<NodeId>,
+    pub(crate) written_id: Option<NodeId>,
     pub(crate) address: &'a str,
 }
 

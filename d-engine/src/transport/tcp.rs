@@ -38,8 +38,8 @@ pub(crate) struct Tcp {
     /// Where the configuration has the founders at this start: members may be there too, all of them if every machine got another
     /// address.
     founders: Vec<(NodeId, String)>,
-    /// The other seeds. Any member may have moved to any of them.
-    seeds: Vec<String>,
+    /// The seeds, with the IDs that their entries name. A member may have moved to one of them.
+    seeds: Vec<(Option<NodeId>, String)>,
     advertised: String,
     /// Each connection, with the only address of its host name that it dials.
     leaders: Mutex<BTreeMap<NodeId, (Connection, Option<SocketAddr>)>>,
@@ -73,7 +73,7 @@ impl Tcp {
             peers: Arc::new(peers),
             connector,
             founders: config.cluster.peers.clone(),
-            seeds: config.other_seeds(),
+            seeds: config.seed_entries().map(|seed| (seed.written_id, seed.address.to_owned())).collect(),
             advertised: config.advertised(),
             leaders: Mutex::default(),
             listeners: Mutex::new(Some(listeners)),
@@ -143,12 +143,20 @@ impl Transport for Tcp {
         // Members may have swapped addresses. Only a node that has moved tries them all, or every outage would cause refused calls.
         let has_moved =
             membership.member(self.node).is_some_and(|own| !own.address.eq_ignore_ascii_case(&self.advertised));
-        let is_spare = |seed: &&String| has_moved || !members.iter().any(|(_, taken)| taken.eq_ignore_ascii_case(seed));
+        let is_taken = |seed: &str| members.iter().any(|(_, taken)| taken.eq_ignore_ascii_case(seed));
+        // A seed without a member may have been retired, and calls would keep its next owner from bootstrapping. They are needed only
+        // if no seed leads to the cluster, because emptied members at the seeds would then found a second one.
+        let are_all_spare = !self.seeds.iter().any(|(_, seed)| is_taken(seed));
+        let may_be_at = |node: NodeId, (id, seed): &(Option<NodeId>, String)| {
+            let is_likely = !is_taken(seed) && id.map_or(are_all_spare, |id| id == node);
+            (has_moved || is_likely) && !seed.eq_ignore_ascii_case(&self.advertised)
+        };
         let peer = |(node, address): &(NodeId, String)| {
             let mut peer = PeerAddress::new(*node, address);
             let elsewhere = self.founders.iter().filter(|(founder, other)| founder == node && other != address);
             peer.addresses.extend(elsewhere.map(|(_, other)| other.clone()));
-            peer.addresses.extend(self.seeds.iter().filter(is_spare).filter(|seed| *seed != address).cloned());
+            let seeds = self.seeds.iter().filter(|seed| may_be_at(*node, seed)).map(|(_, seed)| seed);
+            peer.addresses.extend(seeds.filter(|seed| *seed != address).cloned());
             peer.incarnation = membership.member(*node).filter(|_| is_named).map_or(0, |member| member.incarnation);
             peer
         };

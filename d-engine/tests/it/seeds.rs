@@ -385,3 +385,19 @@ async fn a_replaced_learner_stays_a_learner() {
     assert!(!places.directory(1).join("PROMOTIONS").exists());
     assert!(voter.status().members.iter().any(|member| member.node == 2 && member.is_learner()));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_address_of_a_removed_seed_can_be_reused_while_another_member_is_down() {
+    let places = OverTcp::new(3);
+    let mut nodes = join_all([1, 2].map(|own| ready(builder(config(&places, own, &[1, 2]).new_cluster())))).await;
+    let mut learner = config(&places, 3, &[1, 2]);
+    learner.cluster.learner = true;
+    shut_down([ready(builder(learner)).await]).await;
+    eventually(|| nodes[0].operate(Operation::Remove { node: nodes[1].id() })).await;
+    shut_down(nodes.pop()).await;
+    fs::remove_dir_all(places.directory(2)).unwrap();
+    let heir = start(config(&places, 2, &[2])).await;
+    eventually(|| heir.put("k", "v")).await;
+    assert_ne!(heir.status().cluster, nodes[0].status().cluster);
+    shut_down(nodes.into_iter().chain([heir])).await;
+}
