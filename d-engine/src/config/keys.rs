@@ -74,7 +74,7 @@ sections! {
         join: Option<String> = None, PLAIN.like("10.0.0.1:9081").with(&["cluster.peers"]);
         /// Join as a learner and stay one, instead of becoming a voter.
         ///
-        /// Requires `join`, or `seeds` that do not include this node. The key has no effect on a node that is already a member.
+        /// Requires `join` or `seeds`, and an existing cluster. The key has no effect on a node that is already a member.
         learner: bool = false;
         /// Declare that the cluster is new, so that its first start does not wait for calls from an existing one.
         ///

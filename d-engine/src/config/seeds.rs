@@ -96,9 +96,8 @@ impl NodeConfig {
     }
 
     pub(super) fn check_seeds(&self, problems: &mut Vec<(String, String)>) {
-        if self.cluster.learner && self.cluster.join.is_none() && (!self.has_seeds() || self.own_seed().is_some()) {
-            let why =
-                "requires cluster.seeds without this node, or cluster.join, because the initial members are voters";
+        if self.cluster.learner && self.cluster.join.is_none() && !self.has_seeds() {
+            let why = "requires cluster.seeds or cluster.join, because the initial members are voters";
             problems.push(("cluster.learner".into(), why.into()));
         }
         let mut refuse = |why: String| problems.push(("cluster.seeds".into(), why));

@@ -401,3 +401,24 @@ async fn the_address_of_a_removed_seed_can_be_reused_while_another_member_is_dow
     assert_ne!(heir.status().cluster, nodes[0].status().cluster);
     shut_down(nodes.into_iter().chain([heir])).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_promoted_learner_can_become_a_seed_but_an_empty_one_founds_nothing() {
+    let places = OverTcp::new(2);
+    let learner = |seeds: &[u64]| {
+        let mut learner = config(&places, 2, seeds);
+        learner.cluster.learner = true;
+        builder(learner)
+    };
+    let error = learner(&[1, 2]).start().await.unwrap_err().to_string();
+    assert!(error.contains("unset cluster.learner"), "{error}");
+    let voter = ready(builder(config(&places, 1, &[1]).new_cluster())).await;
+    let joined = ready(learner(&[1])).await;
+    eventually(|| joined.put("k", "v")).await;
+    let promote = Operation::Promote { node: joined.id() };
+    eventually(|| async { voter.operate(promote.clone()).await.map_err(|_| d_engine::ClientError::Busy) }).await;
+    shut_down([joined]).await;
+    let seed = ready(learner(&[1, 2])).await;
+    votes_with_the_data(&seed).await;
+    shut_down([voter, seed]).await;
+}
