@@ -257,11 +257,20 @@ impl LocalCluster {
         self.nodes.leave();
     }
 
-    /// The node that leads, once every node that runs agrees on it.
+    /// The node that leads, once every member that runs agrees on it.
     pub(crate) async fn leader_of(&mut self, client: &Client) -> Result<u64, String> {
         let leader = async |address: &str| {
             let asked = tokio::time::timeout(STATUS_TIMEOUT, client.status_of(address)).await;
-            asked.ok()?.ok()?.leader
+            let own = asked.ok()?.ok()?;
+            if own.leader.is_some() || own.failure.is_none() {
+                return own.leader;
+            }
+            // A removed node never hears from a leader, so it has no say.
+            let leader = tokio::time::timeout(STATUS_TIMEOUT, client.confirmed_status()).await.ok()?.ok()?;
+            leader.leader.filter(|_| {
+                own.cluster == leader.cluster
+                    && leader.members.iter().all(|member| member.incarnation != own.incarnation)
+            })
         };
         self.nodes.leader(leader).await
     }

@@ -118,10 +118,16 @@ impl Up {
 
 async fn run(cluster: &mut LocalCluster, is_new: bool) -> Result<(), String> {
     cluster.start_all(&[]).await?;
-    let leader = cluster.leader_of(&cluster.client()?).await?;
+    let client = cluster.client()?;
+    let leader = cluster.leader_of(&client).await?;
     let what = if is_new { "a new cluster" } else { "the cluster" };
     let directory = cluster.directory().display();
     print(format_args!("started {what} of {} in {directory}; node {leader} leads", nodes(cluster.addresses().len())));
+    if !is_new && let Ok(status) = client.confirmed_status().await {
+        for id in cluster.ids().into_iter().filter(|id| status.members.iter().all(|member| member.node != *id)) {
+            print(format_args!("node {id} was removed from the cluster, and serves no requests"));
+        }
+    }
     print("");
     cluster.exports().iter().for_each(|line| print(format_args!("  {line}")));
     let program = crate::program::name();

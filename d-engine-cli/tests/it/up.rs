@@ -65,6 +65,18 @@ fn a_cluster_comes_up_ends_cleanly_and_comes_up_again_with_its_data() {
 }
 
 #[test]
+fn a_cluster_comes_up_again_after_a_member_was_removed() {
+    let directory = tempfile::tempdir().unwrap();
+    let up = Up::start(directory.path(), &["--port", &first_port()]);
+    up.run(&["put", "k", "v"]).ok();
+    up.run(&["member", "remove", "1"]).ok();
+    up.interrupt();
+    let up = Up::start(directory.path(), &[]);
+    assert_eq!(up.run(&["get", "k"]).ok(), "v");
+    up.interrupt();
+}
+
+#[test]
 fn a_node_that_dies_is_reported_and_not_started_again() {
     let directory = tempfile::tempdir().unwrap();
     let up = Up::start(directory.path(), &["--port", &first_port(), "--engine", "mem"]);
