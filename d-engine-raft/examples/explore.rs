@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use common::{number, positive, processors};
 use d_engine_raft::Mutant;
-use d_engine_raft::explorer::{Bounds, MAX_MESSAGES, MAX_NODES, Outcome, explore};
+use d_engine_raft::explorer::{Bounds, MAX_MESSAGES, MAX_NODES, Outcome, explore_with_transfers};
 
 const HELP: &str =
     "Looks at every state that a small cluster can reach within bounds, breadth first, over the real core.
@@ -25,6 +25,7 @@ Without bounds: several scopes, one after the other. Exit code 0: every law held
   --duplicates N   messages that arrive twice (0)
   --lagging N      disks that lag at once; the others complete a write before anything else happens (1)
   --streams N      further replication streams of one leader (1)
+  --transfers N    requests to transfer leadership (0)
   --states N       give up after N states (100_000_000)
   --lenient        demand only what does harm
   --no-symmetry    tell states apart that differ by the numbering of the nodes only
@@ -34,6 +35,11 @@ Without bounds: several scopes, one after the other. Exit code 0: every law held
 
 /// The time between progress lines for one scope.
 const SAID: Duration = Duration::from_secs(5);
+
+struct Scope {
+    bounds: Bounds,
+    transfers: u8,
+}
 
 fn main() -> ExitCode {
     let given: Vec<String> = std::env::args().skip(1).collect();
@@ -56,8 +62,8 @@ fn main() -> ExitCode {
         for _ in 0..threads.min(scopes.len()) {
             scope.spawn(|| {
                 loop {
-                    let Some(bounds) = waiting.lock().ok().and_then(|mut waiting| waiting.next()) else { return };
-                    let outcome = search(bounds);
+                    let Some(next) = waiting.lock().ok().and_then(|mut waiting| waiting.next()) else { return };
+                    let outcome = search(next);
                     if let Ok(mut outcomes) = outcomes.lock() {
                         outcomes.extend(outcome);
                     }
@@ -78,14 +84,15 @@ fn main() -> ExitCode {
 }
 
 /// Returns `None`, after printing the reason, if the bounds are invalid.
-fn search(bounds: &Bounds) -> Option<Outcome> {
+fn search(Scope { bounds, transfers }: &Scope) -> Option<Outcome> {
+    let name = format!("{bounds}, {transfers} transfers");
     let (began, mut said) = (Instant::now(), Instant::now());
     let rate = |states: usize| states as f64 / began.elapsed().as_secs_f64().max(0.001) / 1000.0;
-    let outcome = explore(bounds, |progress| {
+    let outcome = explore_with_transfers(bounds, *transfers, |progress| {
         if said.elapsed() >= SAID {
             said = Instant::now();
             let (states, depth) = (progress.states, progress.depth);
-            println!("{states:>10} states, depth {depth}, {:.0} thousand states/s: {bounds}", rate(states));
+            println!("{states:>10} states, depth {depth}, {:.0} thousand states/s: {name}", rate(states));
         }
     });
     let outcome = outcome.inspect_err(|why| eprintln!("error: {why}")).ok()?;
@@ -99,7 +106,7 @@ fn search(bounds: &Bounds) -> Option<Outcome> {
     };
     let progress = outcome.progress;
     println!(
-        "{end}: {bounds}\n{:>10} states, {} steps, depth {}; {} states of a node, {} messages; {:.1} s, {:.0} thousand states/s",
+        "{end}: {name}\n{:>10} states, {} steps, depth {}; {} states of a node, {} messages; {:.1} s, {:.0} thousand states/s",
         progress.states,
         progress.steps,
         progress.depth,
@@ -112,8 +119,10 @@ fn search(bounds: &Bounds) -> Option<Outcome> {
 }
 
 /// The scopes, and how many to search at once.
-fn parse(given: Vec<String>) -> Result<(Vec<Bounds>, usize), String> {
-    let (mut bounds, mut is_bounded, mut threads) = (Bounds::default(), false, processors());
+fn parse(given: Vec<String>) -> Result<(Vec<Scope>, usize), String> {
+    let mut scope = Scope { bounds: Bounds::default(), transfers: 0 };
+    let mut is_bounded = false;
+    let mut threads = processors();
     let mut common = Bounds::default();
     let mut given = given.into_iter();
     while let Some(flag) = given.next() {
@@ -129,19 +138,24 @@ fn parse(given: Vec<String>) -> Result<(Vec<Bounds>, usize), String> {
                     "--states" => common.states = positive(&flag, &value)?.min(u64::from(u32::MAX)) as usize,
                     _ => {
                         is_bounded = true;
-                        bound(&mut bounds, &flag, &value)?;
+                        bound(&mut scope, &flag, &value)?;
                     }
                 }
             }
         }
     }
-    let scopes = if is_bounded { vec![bounds] } else { Bounds::scopes() };
+    let plain = Bounds::scopes().into_iter().map(|bounds| Scope { bounds, transfers: 0 });
+    let transferring = Bounds::transfer_scopes().into_iter().map(|bounds| Scope { bounds, transfers: 1 });
+    let mut scopes = if is_bounded { vec![scope] } else { plain.chain(transferring).collect() };
     let Bounds { states, strict, symmetry, mutant, .. } = common;
-    Ok((scopes.into_iter().map(|scope| Bounds { states, strict, symmetry, mutant, ..scope }).collect(), threads))
+    for Scope { bounds, .. } in &mut scopes {
+        *bounds = Bounds { states, strict, symmetry, mutant, ..*bounds };
+    }
+    Ok((scopes, threads))
 }
 
 /// Flags that take a value.
-const VALUED: [&str; 11] = [
+const VALUED: [&str; 12] = [
     "--nodes",
     "--terms",
     "--entries",
@@ -150,12 +164,13 @@ const VALUED: [&str; 11] = [
     "--duplicates",
     "--lagging",
     "--streams",
+    "--transfers",
     "--states",
     "--mutant",
     "--threads",
 ];
 
-fn bound(bounds: &mut Bounds, flag: &str, value: &str) -> Result<(), String> {
+fn bound(Scope { bounds, transfers }: &mut Scope, flag: &str, value: &str) -> Result<(), String> {
     let small = |most: u64| match number(flag, value)? {
         number if number <= most => Ok(number),
         _ => Err(format!("{flag} goes up to {most}")),
@@ -168,6 +183,7 @@ fn bound(bounds: &mut Bounds, flag: &str, value: &str) -> Result<(), String> {
         "--messages" => bounds.messages = small(MAX_MESSAGES as u64)?.max(1) as usize,
         "--duplicates" => bounds.duplicates = small(100)? as u8,
         "--lagging" => bounds.lagging = small(MAX_NODES)? as usize,
+        "--transfers" => *transfers = small(100)? as u8,
         _ => bounds.streams = small(1_000)?,
     }
     Ok(())

@@ -156,6 +156,9 @@ pub enum Mutant {
     FullLeaderHandsOverWithoutQuorum,
     /// A node does not compare its leader's lineage with its own.
     LineageIsIgnored,
+    /// A transfer holds writes after one pass of its target, however slow. Only the exhaustive search looks for this, so it is not in
+    /// [`Mutant::ALL`].
+    SlowTargetHoldsWrites,
 }
 
 impl Mutant {

@@ -39,7 +39,7 @@ pub(crate) struct HeldChange {
 pub(crate) struct Transfer {
     /// The request id, or `None` if the leader started the transfer because its disk is full or slow.
     id: Option<u64>,
-    to: NodeId,
+    pub(crate) to: NodeId,
     until: Duration,
     stage: Stage,
 }
@@ -68,6 +68,21 @@ impl Transfer {
     /// When to give up.
     pub(crate) fn until(&self) -> Duration {
         self.until
+    }
+
+    /// The index that ends the current pass, while the target is catching up.
+    #[cfg(feature = "simulator")]
+    pub(crate) fn goal(&self) -> Option<u64> {
+        if let Stage::CatchingUp { goal, .. } = self.stage { Some(goal) } else { None }
+    }
+
+    /// Sets the times as if the current stage had begun at time zero.
+    #[cfg(feature = "simulator")]
+    pub(crate) fn forget_times(&mut self, timeout: Duration) {
+        self.until = timeout;
+        if let Stage::CatchingUp { since, .. } = &mut self.stage {
+            *since = Duration::ZERO;
+        }
     }
 }
 
@@ -327,7 +342,7 @@ impl Raft {
         }
         let was_quick = self.now <= since + self.config.election_timeout_min / 2 + self.request_disk_wait();
         // A target that has every committed entry is as fast as the quorum, however slow that is.
-        if was_quick || progress.matched >= self.commit {
+        if was_quick || progress.matched >= self.commit || self.config.breaks(Mutant::SlowTargetHoldsWrites) {
             self.begin_transfer(id, to);
         } else if let RoleState::Leader(leader) = &mut self.role {
             let stage = Stage::CatchingUp { round, goal: self.log.last().index, since: self.now };

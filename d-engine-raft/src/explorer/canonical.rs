@@ -79,6 +79,7 @@ impl Raft {
         if self.writes.is_settled() && matches!(self.role, RoleState::Follower | RoleState::PreCandidate(_)) {
             (self.leader, self.held_acknowledgement) = (None, None);
             (self.commit, self.applied, self.apply_sent) = (0, 0, 0);
+            self.echoed_round = 0;
             self.log.forget_applied();
         }
         if !matches!(self.role, RoleState::Leader(_)) {
@@ -88,6 +89,11 @@ impl Raft {
             RoleState::Leader(leader) => {
                 leader.heartbeat_at = NOW;
                 leader.disk_lag = Default::default();
+                if let Some(transfer) = &mut leader.transfer {
+                    transfer.forget_times(self.config.election_timeout_max);
+                }
+                // A search has no lease reads.
+                leader.lease = Default::default();
                 for progress in leader.peers.values_mut() {
                     (progress.contact, progress.has_answered) = (NOW, false);
                     progress.needs_lineage = false;
@@ -109,6 +115,9 @@ impl Raft {
         match &mut self.role {
             RoleState::Candidate(ballot) | RoleState::PreCandidate(ballot) => names.ballot(ballot),
             RoleState::Leader(leader) => {
+                if let Some(transfer) = &mut leader.transfer {
+                    transfer.to = names.of(transfer.to);
+                }
                 let peers = std::mem::take(&mut leader.peers).into_iter();
                 leader.peers = peers
                     .map(|(node, mut progress)| {

@@ -24,6 +24,9 @@ pub(super) fn step(search: &Search, state: &State, transition: &Transition) -> S
         Event::Heartbeat => write!(line, "sends heartbeats"),
         Event::LoseQuorum => write!(line, "has heard from no quorum for an election timeout"),
         Event::Propose(number) => write!(line, "client proposes command {number}"),
+        Event::Transfer(to) => write!(line, "is asked to hand over to node {to}"),
+        Event::SlowPass => write!(line, "waits long for the target of its transfer"),
+        Event::AbandonTransfer => write!(line, "reaches the deadline of its transfer"),
         Event::Persist => write!(line, "disk completes its next write"),
         Event::Crash(survive) => {
             write!(line, "CRASHED; {survive} of {} unsynced steps reached the disk", before.unsynced_steps())

@@ -25,6 +25,12 @@ impl Envelope {
         }
         let asks_no_more = term <= raft.term && term <= receiver.hard_state.term;
         match (&self.message.body, &raft.role) {
+            // Any response can show that the target of a transfer is running.
+            (Body::AppendReply(reply), RoleState::Leader(leader))
+                if term == raft.term && leader.peers.get(&self.from).is_some_and(|it| it.acked_round < reply.round) =>
+            {
+                false
+            }
             // A candidate can give up at any time, and any node can learn of a newer term.
             (Body::VoteReply { granted: false }, _) => true,
             (Body::AppendReply(reply), _) if matches!(reply.outcome, AppendOutcome::Pending | AppendOutcome::Stale) => {

@@ -3,7 +3,8 @@
 use d_engine_core::{Entry, HardState};
 
 use super::history::History;
-use super::replica::Replica;
+use super::replica::{Event, Reaction, Replica};
+use crate::raft::RoleState;
 use crate::simulator::Breach;
 use crate::{AppendOutcome, Body, Message, NodeId, Raft, Role};
 
@@ -24,6 +25,33 @@ pub(super) fn one_life(before: &Replica, after: &Replica) -> Result<(), Breach> 
     }
     if is.role() == Role::Failed {
         return Err(Breach::new("Honest Peers Break Nobody", format!("node {node} stops taking part")));
+    }
+    Ok(())
+}
+
+/// Checks that a leader holds writes only for a target that has caught up, and hands over only its whole log (§3.10).
+pub(super) fn transferring(before: &Replica, event: Event, reaction: &Reaction) -> Result<(), Breach> {
+    let after = &reaction.replica;
+    let broken = |law, what: &str| Err(Breach::new(law, format!("node {} {what}", after.node())));
+    let requests = u8::from(before.transfer().is_some()) + u8::from(matches!(event, Event::Transfer(_)));
+    if requests != u8::from(after.transfer().is_some()) + reaction.transfer_answers {
+        return broken("Requests Are Answered Once", "loses or repeats the response to a transfer");
+    }
+    let was_holding = before.transfer().is_some() && before.goal().is_none();
+    if matches!(event, Event::Propose(_)) && reaction.is_accepted == was_holding {
+        return broken("Only A Handover Holds Writes", if was_holding { "accepts a write" } else { "rejects a write" });
+    }
+    let RoleState::Leader(leader) = &after.raft.role else { return Ok(()) };
+    let Some(target) = leader.transfer.and_then(|transfer| leader.peers.get(&transfer.to)) else { return Ok(()) };
+    let keeps_up = target.acked_round == leader.round
+        && before.goal().is_some_and(|goal| target.matched >= goal)
+        && (!before.is_pass_slow || target.matched >= after.raft.commit);
+    if !was_holding && after.goal().is_none() && !keeps_up {
+        return broken("The Target Catches Up First", "holds writes for a target that is silent or behind");
+    }
+    let hands_over = reaction.sent.iter().any(|sent| matches!(sent.message.body, Body::TimeoutNow { .. }));
+    if hands_over && target.matched != after.visible.len() as u64 {
+        return broken("The Target Catches Up First", "hands over to a target that lacks entries");
     }
     Ok(())
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use crate::Mutant;
 
-pub use search::explore;
+pub use search::{explore, explore_with_transfers};
 
 /// The maximum number of nodes in a search.
 pub const MAX_NODES: u64 = 5;
@@ -88,6 +88,11 @@ impl Bounds {
             Self { entries: 2, lagging: 0, ..base() },
             Self { entries: 0, messages: 2, lagging: 0, ..base() },
         ]
+    }
+
+    /// Bounds for one leadership transfer. The first covers catching up under writes, and the second the target's election.
+    pub fn transfer_scopes() -> Vec<Self> {
+        vec![Self { terms: 1, lagging: 0, ..Self::default() }, Self { entries: 0, lagging: 0, ..Self::default() }]
     }
 }
 

@@ -13,11 +13,15 @@ use super::envelope::Envelope;
 use super::store::Renumber;
 use super::{Bounds, NOW, laws};
 use crate::raft::RoleState;
+use crate::reconfigure::Transfer;
 use crate::simulator::Breach;
 use crate::{Action, Answer, Body, Boot, Config, Input, Message, NodeId, Raft, Restored, Role, Write};
 
 const CLUSTER: u128 = 1;
 const BOOT: Boot = Boot { seed: 0, incarnation: 0, cluster: 0 };
+/// The request ids.
+const PROPOSAL: u64 = 0;
+const TRANSFER: u64 = 1;
 
 /// A core and its disk.
 #[derive(Debug, Clone)]
@@ -30,6 +34,8 @@ pub(super) struct Replica {
     pub(super) pending: VecDeque<Write>,
     /// The log, including pending writes.
     pub(super) visible: Vec<Entry>,
+    /// The current pass of a transfer's target has taken too long to count as quick.
+    pub(super) is_pass_slow: bool,
 }
 
 /// An event at a node.
@@ -49,6 +55,12 @@ pub(super) enum Event {
     Learn(u64),
     /// A client proposes the command with this number.
     Propose(u8),
+    /// An operator asks a leader to hand over to this node.
+    Transfer(NodeId),
+    /// Time passes while the target of a transfer catches up.
+    SlowPass,
+    /// The deadline of a transfer passes.
+    AbandonTransfer,
     /// The disk completes the next write.
     Persist,
     /// The node loses power and restarts. This many of its unsynced steps have reached the disk.
@@ -84,7 +96,8 @@ impl Replica {
         }
         let restored = Restored { hard_state: Some(hard_state), log, ..Restored::default() };
         let raft = Raft::new(config.clone(), restored, BOOT, NOW).map_err(|error| refused(error.to_string()))?;
-        let mut replica = Self { raft, hard_state, visible: durable.clone(), durable, pending: VecDeque::new() };
+        let mut replica =
+            Self { raft, hard_state, visible: durable.clone(), durable, pending: VecDeque::new(), is_pass_slow: false };
         replica.raft.forget();
         Ok(replica)
     }
@@ -95,6 +108,15 @@ impl Replica {
 
     pub(super) fn leads(&self) -> Option<u64> {
         (self.raft.role() == Role::Leader).then_some(self.raft.term)
+    }
+
+    pub(super) fn transfer(&self) -> Option<Transfer> {
+        if let RoleState::Leader(leader) = &self.raft.role { leader.transfer } else { None }
+    }
+
+    /// The index that the target of a transfer must reach in its current pass.
+    pub(super) fn goal(&self) -> Option<u64> {
+        self.transfer()?.goal()
     }
 
     /// Whether its disk has pending writes.
@@ -122,6 +144,12 @@ impl Replica {
             }
             RoleState::Failed(_) | RoleState::Unformed(_) => {}
         }
+        if self.transfer().is_some() {
+            events.push(Event::AbandonTransfer);
+        }
+        if self.goal().is_some() && !self.is_pass_slow {
+            events.push(Event::SlowPass);
+        }
         if self.lags() {
             events.push(Event::Persist);
         }
@@ -148,12 +176,11 @@ impl Replica {
 
     fn react(&self, event: Event, arrives: Option<&Envelope>, syncs: bool, strict: bool) -> Result<Reaction, Breach> {
         let commit = self.raft.commit;
-        let mut reaction = Reaction { replica: self.clone(), sent: Vec::new() };
+        let mut reaction =
+            Reaction { replica: self.clone(), sent: Vec::new(), is_accepted: false, transfer_answers: 0 };
         let next = &mut reaction.replica;
         match (event, arrives) {
-            (Event::Arrive(_), Some(envelope)) => {
-                next.raft.handle(NOW, Input::Message { from: envelope.from, message: envelope.message.clone() });
-            }
+            (Event::Arrive(_), Some(envelope)) => next.receive(envelope),
             (Event::Arrive(_), None) => {}
             (Event::LoseLeader | Event::Heartbeat, _) => next.raft.handle(NOW, Input::Timeout),
             (Event::Learn(term), _) => next.hear_of(term),
@@ -164,7 +191,12 @@ impl Replica {
             }
             (Event::Propose(number), _) => {
                 let command = Bytes::from(vec![0; usize::from(number) + 1]);
-                next.raft.handle(NOW, Input::Propose { id: 0, command });
+                next.raft.handle(NOW, Input::Propose { id: PROPOSAL, command });
+            }
+            (Event::Transfer(to), _) => next.raft.handle(NOW, Input::Transfer { id: TRANSFER, to }),
+            (Event::SlowPass, _) => next.is_pass_slow = true,
+            (Event::AbandonTransfer, _) => {
+                next.raft.handle(self.transfer().map_or(NOW, |it| it.until()), Input::Timeout)
             }
             (Event::Persist, _) => next.persist()?,
             (Event::Crash(survive), _) => *next = next.crash(survive)?,
@@ -176,13 +208,28 @@ impl Replica {
         }
         if !matches!(event, Event::Crash(_)) {
             laws::one_life(self, &reaction.replica)?;
+            laws::transferring(self, event, &reaction)?;
         }
+        reaction.replica.is_pass_slow &= reaction.replica.goal() == self.goal();
         if strict {
             laws::disk_speaks_first(&reaction.replica)?;
         }
         let base = reaction.replica.raft.forget();
         reaction.replica.pending.iter_mut().for_each(|write| write.seq -= base);
         Ok(reaction)
+    }
+
+    fn receive(&mut self, Envelope { from, message, .. }: &Envelope) {
+        // A follower in a search forgets its leader and its session. A TimeoutNow that it would reject is like a lost one.
+        if let Body::TimeoutNow { session } = message.body
+            && message.term == self.raft.term
+            && self.raft.role() == Role::Follower
+        {
+            self.raft.leader = Some(*from);
+            self.raft.leader_session = session;
+        }
+        let now = if self.is_pass_slow { self.raft.config.election_timeout_min } else { NOW };
+        self.raft.handle(now, Input::Message { from: *from, message: message.clone() });
     }
 
     /// Fires the election timer and grants the pre-votes. Pre-votes are not binding (§9.6), so the search may choose
@@ -257,6 +304,9 @@ impl Replica {
 pub(super) struct Reaction {
     pub(super) replica: Replica,
     pub(super) sent: Vec<Envelope>,
+    /// Whether the node has accepted a proposal.
+    pub(super) is_accepted: bool,
+    pub(super) transfer_answers: u8,
 }
 
 impl Reaction {
@@ -288,7 +338,11 @@ impl Reaction {
                     }
                     self.replica.raft.handle(NOW, Input::Applied { index: up_to });
                 }
-                Action::Answer(Answer::Rejected { .. } | Answer::Accepted { .. }) => {}
+                Action::Answer(Answer::Accepted { id: PROPOSAL, .. }) => self.is_accepted = true,
+                Action::Answer(Answer::Rejected { id: PROPOSAL, .. }) => {}
+                Action::Answer(Answer::Rejected { id: TRANSFER, .. } | Answer::Transferred { id: TRANSFER }) => {
+                    self.transfer_answers += 1
+                }
                 Action::Answer(_) | Action::Snapshot(_) | Action::ClearDoubt => {
                     let detail = format!("node {} wants {action:?}, which nobody asked for", self.replica.node());
                     return Err(Breach::new("Nothing Comes From Nothing", detail));

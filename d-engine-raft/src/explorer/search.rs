@@ -24,6 +24,7 @@ pub(super) struct State {
     crashes: u8,
     entries: u8,
     duplicates: u8,
+    transfers: u8,
 }
 
 impl State {
@@ -97,12 +98,24 @@ pub(super) struct Search {
 ///
 /// # Errors
 /// The bounds are invalid. The message says why.
-pub fn explore(bounds: &Bounds, mut watch: impl FnMut(&Progress)) -> Result<Outcome, String> {
+pub fn explore(bounds: &Bounds, watch: impl FnMut(&Progress)) -> Result<Outcome, String> {
+    explore_with_transfers(bounds, 0, watch)
+}
+
+/// Like [`explore`], but leaders also receive up to `transfers` requests to transfer leadership.
+///
+/// # Errors
+/// The bounds are invalid. The message says why.
+pub fn explore_with_transfers(
+    bounds: &Bounds,
+    transfers: u8,
+    mut watch: impl FnMut(&Progress),
+) -> Result<Outcome, String> {
     if !(1..=MAX_NODES).contains(&bounds.nodes) || !(1..=MAX_MESSAGES).contains(&bounds.messages) {
         return Err(format!("a search has 1 to {MAX_NODES} nodes and 1 to {MAX_MESSAGES} messages in flight"));
     }
     let mut search = Search::new(bounds.clone());
-    let first = search.first().map_err(|breach| breach.detail)?;
+    let first = search.first(transfers).map_err(|breach| breach.detail)?;
     search.run(first, &mut watch)
 }
 
@@ -133,7 +146,7 @@ impl Search {
         }
     }
 
-    fn first(&mut self) -> Result<State, Breach> {
+    fn first(&mut self, transfers: u8) -> Result<State, Breach> {
         let mut replicas = [0; PLACES];
         for node in 1..=self.bounds.nodes {
             let replica = Replica::formed(node, &self.bounds)?;
@@ -141,7 +154,7 @@ impl Search {
         }
         let history = self.histories.number(History { led: Vec::new(), chosen: Vec::new() }, &self.numberings);
         let Bounds { crashes, entries, duplicates, .. } = self.bounds;
-        Ok(State { replicas, network: Few::default(), history, crashes, entries, duplicates })
+        Ok(State { replicas, network: Few::default(), history, crashes, entries, duplicates, transfers })
     }
 
     fn keep(&mut self, replica: Replica) -> u32 {
@@ -203,7 +216,7 @@ impl Search {
     /// A fingerprint that is equal for states that differ only in their node ids.
     fn fingerprint(&self, state: &State) -> Fingerprint {
         let count = self.numberings.len();
-        let left = u128::from(state.crashes) | u128::from(state.entries) << 8 | u128::from(state.duplicates) << 16;
+        let left = u128::from(u32::from_le_bytes([state.crashes, state.entries, state.duplicates, state.transfers]));
         let left = left.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
         let replicas = &state.replicas[..self.bounds.nodes as usize];
         let of = |numbering: usize| {
@@ -244,6 +257,11 @@ impl Search {
             }
             if leads && state.entries > 0 {
                 self.happen(state, at, Event::Propose(self.bounds.entries - state.entries), false, found);
+            }
+            if leads && state.transfers > 0 {
+                for to in (1..=self.bounds.nodes).filter(|to| *to as usize != at + 1) {
+                    self.happen(state, at, Event::Transfer(to), false, found);
+                }
             }
             if state.crashes > 0 {
                 (0..=steps).for_each(|survive| self.happen(state, at, Event::Crash(survive), false, found));
@@ -288,6 +306,7 @@ impl Search {
         match event {
             Event::Crash(_) => next.crashes -= 1,
             Event::Propose(_) => next.entries -= 1,
+            Event::Transfer(_) => next.transfers -= 1,
             Event::Arrive(_) if is_duplicated => next.duplicates -= 1,
             _ => {}
         }
@@ -312,6 +331,7 @@ impl Search {
                 Reaction::Broken(self.breaches.len() - 1)
             }
             Ok(reaction) if reaction.replica.raft.sessions > 1 + self.bounds.streams => Reaction::Beyond,
+            Ok(reaction) if reaction.replica.raft.term > 1 + self.bounds.terms => Reaction::Beyond,
             Ok(reaction) => {
                 let is = &reaction.replica;
                 let matters = is.raft.commit > was.raft.commit

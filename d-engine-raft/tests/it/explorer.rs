@@ -3,7 +3,7 @@
 #![allow(clippy::print_stdout, reason = "tests")]
 
 use d_engine_raft::Mutant;
-use d_engine_raft::explorer::{Bounds, Counterexample, Outcome, explore};
+use d_engine_raft::explorer::{Bounds, Counterexample, Outcome, explore, explore_with_transfers};
 
 /// One election and its no-op, with every interleaving of the disks.
 fn small() -> Bounds {
@@ -106,4 +106,16 @@ fn entries_acknowledged_before_they_are_on_disk_commit_without_a_quorum() {
     let found = counterexample(Mutant::AcknowledgeBeforePersist, small());
     assert_eq!(found.property, "Commits Need A Durable Quorum");
     assert!(found.steps.len() <= 12, "{found}");
+}
+
+#[test]
+fn a_transfer_that_holds_writes_too_early_or_not_at_all_is_found() {
+    for (mutant, law, step) in [
+        (Mutant::TransferTakesProposals, "Only A Handover Holds Writes", "hand over"),
+        (Mutant::SlowTargetHoldsWrites, "The Target Catches Up First", "waits long"),
+    ] {
+        let bounds = Bounds { mutant, entries: 1, lagging: 0, ..small() };
+        let found = explore_with_transfers(&bounds, 1, |_| {}).unwrap().counterexample.expect(law);
+        assert!(found.property == law && found.steps.iter().any(|it| it.contains(step)), "{found}");
+    }
 }
