@@ -10,6 +10,7 @@ use super::local_snapshots;
 use super::machine::Machine;
 use super::scripts;
 use super::site::Site;
+use super::staggered;
 use crate::network::Id;
 use crate::shim::Switch;
 
@@ -284,6 +285,20 @@ pub(super) const ACCIDENTS: &[Accident] = &[
         name: "dead-address",
         begin: All(scripts::write_past_frozen_node),
         end: Each(|machine| machine.freeze(false)),
+        ..PLAIN
+    },
+];
+
+/// These fork the cluster's history, so they are never paired with another accident or with a backup. They hit all nodes.
+pub(super) const FORKS: &[Accident] = &[
+    Accident {
+        name: "staggered-copies",
+        begin: All(|site, _| staggered::restore(site, staggered::Copying::Running)),
+        ..PLAIN
+    },
+    Accident {
+        name: "staggered-cold-copies",
+        begin: All(|site, _| staggered::restore(site, staggered::Copying::Stopped)),
         ..PLAIN
     },
 ];

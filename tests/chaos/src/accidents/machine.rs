@@ -237,6 +237,17 @@ impl Machine {
         copy_dir(&self.directory.join(name), &self.data().join("kv"))
     }
 
+    /// Copies the data directory of a node that is stopped or frozen.
+    pub(super) fn save_volume(&self) -> io::Result<()> {
+        copy_dir(&self.data(), &self.directory.join("saved-volume"))
+    }
+
+    /// Covers the volume of a node that is down with its saved copy.
+    pub(super) fn restore_volume(&mut self) -> io::Result<()> {
+        self.cover_volume()?;
+        fs::rename(self.directory.join("saved-volume"), self.data())
+    }
+
     /// Gives a machine that has not started yet a disk that can be filled.
     pub(super) fn mount_tmpfs(&mut self) -> io::Result<()> {
         self.tmpfs = Some(Tmpfs::mount(self.disk())?);

@@ -20,6 +20,7 @@ mod rig;
 mod scripts;
 mod setup;
 mod site;
+mod staggered;
 mod summary;
 mod trial;
 

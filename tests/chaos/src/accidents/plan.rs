@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-use super::catalog::{ACCIDENTS, Accident, Harm};
+use super::catalog::{ACCIDENTS, Accident, FORKS, Harm};
 use crate::network::Id;
 
 /// The number of consecutive rounds that cover all pairs.
@@ -24,6 +24,7 @@ const SAMPLE: &[&str] = &[
     "less-memory@follower",
     "crashed-purge@leader",
     "rolled-back@follower",
+    "staggered-copies@all",
     "alone:damaged-state@leader",
     "flipped-state@leader+emptied@follower",
     "cloned@leader+killed@leader",
@@ -125,7 +126,8 @@ pub(super) fn singles(round: Option<usize>) -> Vec<Trial> {
         layouts.into_iter().map(move |layout| Trial { strikes: vec![(accident, place)], layout, engine: None })
     };
     let alone = ALONE.map(|name| name.parse().expect("a test parses the singles"));
-    (round.unwrap_or(0)..).zip(strikes).flat_map(trials).chain(alone).collect()
+    let forks = FORKS.iter().map(|accident| (accident, Place::All));
+    (round.unwrap_or(0)..).zip(strikes.chain(forks)).flat_map(trials).chain(alone).collect()
 }
 
 /// Every pair on different nodes, and every pair of different accidents on one node; or one round's share of them.
@@ -169,6 +171,10 @@ impl Trial {
         self.victims(|_| true).into_iter().filter(|node| hits(node) > 1).collect()
     }
 
+    pub(super) fn forks(&self) -> bool {
+        self.any(|accident| FORKS.iter().any(|fork| fork.name == accident.name))
+    }
+
     /// Whether two nodes are spared.
     pub(super) fn is_contained(&self) -> bool {
         self.victims(|_| true).len() == 1 && !self.any(|accident| accident.hits_all)
@@ -189,7 +195,8 @@ impl FromStr for Trial {
     fn from_str(name: &str) -> Result<Self, String> {
         let strike = |text: &str| {
             let (accident, place) = text.split_once('@')?;
-            let accident = ACCIDENTS.iter().find(|known| known.name == accident)?;
+            let forks = FORKS.iter().filter(|_| place == Place::All.name() && !name.contains('+'));
+            let accident = ACCIDENTS.iter().chain(forks).find(|known| known.name == accident)?;
             Some((accident, Place::ALL.into_iter().find(|known| known.name() == place)?))
         };
         let layout = [Layout::Grown, Layout::Seeded].into_iter().find(|layout| name.starts_with(layout.prefix()));

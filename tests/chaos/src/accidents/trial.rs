@@ -101,9 +101,10 @@ fn carry_out(
     if trial.layout == Layout::Alone {
         return alone::carry_out(site, trial);
     }
-    site.rig.backs_up.then(|| backup::configure(site, directory)).transpose()?;
+    let backs_up = site.rig.backs_up && !trial.forks();
+    backs_up.then(|| backup::configure(site, directory)).transpose()?;
     let cluster = setup::set_up(site, trial, limits.allow(Allowance::SecondCluster))?;
-    let witness = site.rig.backs_up.then(|| backup::Witness::start(site, directory, cluster)).transpose()?;
+    let witness = backs_up.then(|| backup::Witness::start(site, directory, cluster)).transpose()?;
     for (accident, place) in &trial.strikes {
         accident.begin.apply(site, place.nodes())?;
     }
