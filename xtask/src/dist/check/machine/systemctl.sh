@@ -58,7 +58,7 @@ daemon-reload) ;;
 "enable --now d-engine") mkdir -p ${link%/*}; ln -sf $unit $link; start ;;
 "start d-engine") start ;;
 "start --no-block d-engine") launch ;;
-"stop d-engine") stop TERM 0 ;;
+"stop d-engine") stop TERM "${EXPECTED_EXIT:-0}" ;;
 "restart d-engine") stop TERM 0; start ;;
 "kill --signal=KILL d-engine") stop KILL 137 ;;
 "is-active d-engine") is_active ;;
