@@ -111,6 +111,9 @@ impl Ticker {
         if has_room {
             lease_clock.resume_postponed();
         }
+        if shared.store.is_congested() {
+            lease_clock.note_congestion();
+        }
         let is_granted = |id: u64| live.tables.leases.get(id).is_some_and(|lease| !lease.owned);
         let may_expire = |id: u64| has_room || is_granted(id) && is_small(&*shared.store, id).unwrap_or(false);
         let leases = lease_clock.due(now, &keys_of, &may_expire);

@@ -135,6 +135,11 @@ impl LeaseClock {
         counted_ms.map_or(logged_ms, |counted_ms| counted_ms.min(logged_ms))
     }
 
+    /// Keeps the next expiry small, because the store is behind with its writes.
+    pub(crate) fn note_congestion(&mut self) {
+        self.leader.iter_mut().for_each(|leader| leader.pace.note_congestion());
+    }
+
     /// Makes the postponed leases due again.
     pub(crate) fn resume_postponed(&mut self) {
         let Some(leader) = &mut self.leader else { return };

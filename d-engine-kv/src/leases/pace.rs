@@ -42,10 +42,35 @@ impl Pace {
         Some(self.keys)
     }
 
+    /// A store with a write buffer applies an expiry quickly, and makes later writes wait for it.
+    pub(super) fn note_congestion(&mut self) {
+        self.keys = KEYS_MIN;
+    }
+
     /// Records this tick's expiry by its size and its last lease.
     pub(super) fn proposed(&mut self, now_ms: u64, keys: u64, last: Option<u64>) {
         self.awaited = last.filter(|_| keys >= self.keys).map(|id| (id, now_ms));
         // The next burst starts small again, because its keys may cost more.
         self.keys = keys.saturating_mul(2).clamp(KEYS_MIN, self.keys);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn punctual_ticks_enlarge_the_expiries_only_while_the_store_keeps_up() {
+        let mut pace = Pace::new();
+        let mut expire = |is_congested| {
+            if is_congested {
+                pace.note_congestion();
+            }
+            let keys = pace.tick(0, 100, |_| false).unwrap();
+            pace.proposed(0, keys, Some(1));
+            keys
+        };
+        assert_eq!([false; 10].map(&mut expire)[9], KEYS_MAX);
+        assert!([true; 10].map(&mut expire).iter().all(|keys| *keys < 2 * KEYS_MIN));
     }
 }
