@@ -113,6 +113,7 @@ impl NodeCore {
             }
             Operation::Transfer { to } => {
                 self.check_target_responds(to, deadline).await?;
+                self.check_target_applies(to, deadline).await?;
                 return self.transfer(to, deadline).await;
             }
             Operation::Check => return self.request_check(),
@@ -210,6 +211,25 @@ impl NodeCore {
         while is_silent() {
             if Instant::now() >= until {
                 let why = "the target node does not respond; this node remains the leader".to_owned();
+                return Err(MembershipError::NotTransferred { node: to, why }.into());
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+        Ok(())
+    }
+
+    /// Waits until a voter has applied what this node has, because writes would otherwise wait for that after the transfer.
+    /// The core judges only the voter's log, and also decides if there is no report.
+    async fn check_target_applies(&self, to: NodeId, deadline: Instant) -> Result<()> {
+        let wanted = self.applied();
+        let until = d_engine_api::half_way_to(deadline);
+        while to != self.id()
+            && self.view.status().membership.is_voter(to)
+            && let Ok(Some(report)) = tokio::time::timeout_at(deadline, self.fetch_report(to)).await
+            && report.status.applied < wanted.min(report.status.persisted)
+        {
+            if Instant::now() >= until {
+                let why = "the target node is behind in applying its log; this node remains the leader".to_owned();
                 return Err(MembershipError::NotTransferred { node: to, why }.into());
             }
             tokio::time::sleep(LOOK).await;
