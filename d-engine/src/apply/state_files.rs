@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 
 use d_engine_core::space::check_optional_copy;
 use d_engine_core::{Error, KeyValueCounts, Result, StateMachine};
+use d_engine_kv::INSTALL_IN_PLACE_BYTES;
 
 use super::machine::{built_in, is_data_on_disk};
 use crate::file_names::{KV, STATE};
@@ -63,6 +64,12 @@ impl StateFiles {
     /// A custom state machine need not expect a flush while it replaces its database.
     pub(super) fn exclude_flushes(&self) -> MutexGuard<'_, ()> {
         lock(&self.flushing)
+    }
+
+    /// Whether an installation must wait for the running build: for its flush, or for its view, which keeps the old state in memory.
+    pub(crate) fn is_installation_blocked(&self, counts: Option<KeyValueCounts>) -> bool {
+        self.snapshots.progress.is_running()
+            && (installs_in_place(counts) || matches!(self.flushing.try_lock(), Err(TryLockError::WouldBlock)))
     }
 
     /// Flushes `machine`. For a store in memory, that writes a copy of the state which only speeds up the next start, so it is skipped
@@ -132,6 +139,11 @@ impl StateFiles {
     fn existing(&self, name: &str) -> Option<PathBuf> {
         Some(self.data_dir.as_ref()?.join(name)).filter(|dir| dir.is_dir())
     }
+}
+
+/// Whether a state machine with these counts drops its old state before it loads a snapshot.
+pub(super) fn installs_in_place(counts: Option<KeyValueCounts>) -> bool {
+    counts.and_then(|counts| counts.memory_bytes) > Some(INSTALL_IN_PLACE_BYTES)
 }
 
 /// Whether [`flush_store`] covers the state machine. A wrapper that keeps the built-in one's name gets a full flush only if it is durable.

@@ -18,6 +18,7 @@ pub(crate) mod check;
 mod files;
 mod local;
 mod place;
+pub(crate) mod progress;
 mod receiving;
 mod removal;
 pub(crate) mod room;
@@ -26,7 +27,7 @@ pub(crate) mod volatile;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, TryLockError, Weak};
 use std::time::{Duration, Instant};
 
 use d_engine_core::{Error, LogId, Membership, Result};
@@ -49,6 +50,8 @@ const DISCARDED: &str = "discarded";
 const REPLACED: &str = "replaced";
 /// The spare snapshot is removed if it is twice as large as the newest one, and larger by at least this many bytes.
 const SHRUNK_BYTES_MIN: u64 = 16 << 20;
+/// How long an offer waits for a write of an earlier transfer.
+const OFFER_PATIENCE: Duration = Duration::from_secs(2);
 
 pub(crate) struct SnapshotStore {
     dir: PathBuf,
@@ -63,6 +66,7 @@ pub(crate) struct SnapshotStore {
     budgets: room::Budgets,
     is_loading: AtomicBool,
     demand: local::Demand,
+    pub(crate) progress: progress::Progress,
 }
 
 /// A portable snapshot that stays readable until this is dropped.
@@ -201,6 +205,7 @@ impl SnapshotStore {
             budgets: room::Budgets::default(),
             is_loading: AtomicBool::new(false),
             demand: local::Demand::default(),
+            progress: progress::Progress::default(),
         }
     }
 
@@ -321,7 +326,7 @@ impl SnapshotStore {
             return Err(Error::invalid(format!("another snapshot (at entry {at}) is still being installed")));
         }
         self.place.hold()?;
-        let mut inbound = lock(&self.receiving);
+        let mut inbound = self.lock_for_offer()?;
         inbound.turns += 1;
         let turn = inbound.turns;
         match &mut inbound.current {
@@ -334,6 +339,19 @@ impl SnapshotStore {
         }
         let written = inbound.current.as_ref().map_or(0, |current| current.written);
         Ok((turn, written))
+    }
+
+    /// Senders retry, so each offer that waited for a hung write would occupy another thread.
+    fn lock_for_offer(&self) -> Result<MutexGuard<'_, Event>> {
+        let since = Instant::now();
+        while since.elapsed() < OFFER_PATIENCE {
+            match self.receiving.try_lock() {
+                Ok(inbound) => return Ok(inbound),
+                Err(TryLockError::Poisoned(poisoned)) => return Ok(poisoned.into_inner()),
+                Err(TryLockError::WouldBlock) => std::thread::sleep(Duration::from_millis(1)),
+            }
+        }
+        Err(Error::invalid("an earlier transfer is still waiting for the receiver's disk"))
     }
 
     /// Takes a chunk of the snapshot that is received.

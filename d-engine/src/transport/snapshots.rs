@@ -28,6 +28,11 @@ use crate::view::View;
 
 /// How long an attempt waits for a response from the replica, without which it does not request a new snapshot.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a replica may take for one chunk. The slowest link that can carry a snapshot needs two minutes.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// A replica reports no progress while it installs a snapshot, so it gets the time for a chunk, plus that for all bytes at this rate.
+/// After that it continues, and responds to the next offers with what it is doing.
+const INSTALL_BYTES_PER_S_MIN: u64 = 256 << 10;
 
 /// One transfer to a replica.
 pub(crate) struct Sending {
@@ -151,16 +156,23 @@ impl Sending {
             let done = chunks.offset;
             self.view.note_transfer(self.to, Some(TransferProgress { done, total }));
             let Some(chunk) = chunks.next().await.map_err(suspect)? else { break };
-            sink.write(done, chunk).await?;
+            within(CHUNK_TIMEOUT, self.to, "accepted any data", sink.write(done, chunk)).await??;
         }
         self.store.note_unfinished_transfer(false);
         // The receiver verifies what has arrived.
-        let installed = sink.finish().await.map_err(suspect)?;
+        let limit = CHUNK_TIMEOUT + Duration::from_secs(total / INSTALL_BYTES_PER_S_MIN);
+        let installed = within(limit, self.to, "installed the snapshot", sink.finish()).await?.map_err(suspect)?;
         self.work.snapshots_sent.add(1);
         let (node, to, index) = (self.node, self.to, record.at().index);
         self.view.events.note(format!("node {node} sent a snapshot up to entry {index} to node {to}"));
         Ok(installed)
     }
+}
+
+/// Bounds a wait for a replica whose connection is alive, but whose disk or store may hang.
+async fn within<T>(limit: Duration, node: NodeId, done: &str, work: impl Future<Output = T>) -> Result<T, String> {
+    let seconds = limit.as_secs();
+    timeout(limit, work).await.map_err(|_| format!("node {node} has not {done} in {seconds} s; check its volume"))
 }
 
 /// Opens an intact portable snapshot, for a peer, an archive or a backup. `request` asks the apply thread for one that is recent enough.

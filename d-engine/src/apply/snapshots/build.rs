@@ -16,6 +16,7 @@ use crate::damage::is_disk_full;
 use crate::event_loop::EventLoop;
 use crate::host::memory;
 use crate::snapshots::store::building::{Wanted, Written};
+use crate::snapshots::store::progress::Step;
 use crate::snapshots::store::room::Job;
 use crate::space::budget::Size;
 use crate::util::threads::{catch, spawn};
@@ -56,7 +57,7 @@ pub(super) enum Build {
 }
 
 impl Build {
-    pub(super) fn is_running(&self) -> bool {
+    fn is_running(&self) -> bool {
         matches!(self, Self::Flushing(thread, _) | Self::Writing(thread, ..) if !thread.is_finished())
     }
 }
@@ -164,6 +165,7 @@ impl Snapshots {
         let queue = Arc::clone(&self.queue);
         // The queue is closed only at shutdown, when the result no longer matters.
         let report = |queue: &ApplyQueue, result| drop(queue.push(ApplyJob::Built(Built(result))));
+        worker.note(Step::Writing);
         let run = move || report(&worker.queue, step(&worker));
         spawn(format!("d-engine-{}-snapshot", self.node), run, move |why| report(&queue, Err(Error::backend(why))))
             .map_err(|source| Error::io("starting the snapshot thread", source))
@@ -272,6 +274,7 @@ impl Worker {
             })?,
             Captured::Written(written) => written,
         };
+        self.note(Step::Syncing);
         let record = store.seal(*at, configuration, written, &mut &*self)?;
         // The built-in state machine has flushed its store to link it.
         let is_linked_store = written.wanted == Wanted::Local && has_only_a_store(&*self.machine);
@@ -279,6 +282,7 @@ impl Worker {
         if !(is_position || flushes_first || is_linked_store) {
             self.try_to_flush();
         }
+        self.note(Step::Syncing);
         store.keep_sealed(record)?;
         match store.newest().filter(|record| record.is_portable()) {
             Some(record) => self.files.note_portable_bytes(record.metadata.size),
@@ -292,6 +296,7 @@ impl Worker {
     }
 
     fn write_view(&self, view: Box<dyn SnapshotView>, wanted: Wanted) -> Result<Written> {
+        self.note(Step::Writing);
         let is_hashed = view.hashes_whole_file();
         let write = |dir: &std::path::Path| view.write_cancellable(dir, &|| self.is_cancelled());
         let checksum = self.files.snapshots.build(self.machine.is_key_value(), write)?;
@@ -306,6 +311,7 @@ impl Worker {
     }
 
     fn flush(&self) -> Result<()> {
+        self.note(Step::Flushing);
         let flushed = unless_panic(self.machine.is_key_value(), || self.files.flush_for_purge(&*self.machine));
         // After a failed fsync, the next one can succeed although writes were lost. A `KvStore` refuses that itself.
         if let Err(error) = &flushed
@@ -320,6 +326,10 @@ impl Worker {
         flushed
     }
 
+    fn note(&self, step: Step) {
+        self.files.snapshots.progress.note(Some(step));
+    }
+
     fn is_cancelled(&self) -> bool {
         // The queue closes only after the shutdown has waited for requests, which may be waiting for this build.
         let is_stopping = self.queue.is_closed() || self.events.upgrade().is_some_and(|events| !events.takes_calls());
@@ -327,9 +337,16 @@ impl Worker {
     }
 }
 
+impl Drop for Worker {
+    fn drop(&mut self) {
+        self.files.snapshots.progress.note(None);
+    }
+}
+
 /// Cancels the node's own reading of the snapshot.
 impl Scrubber for &Worker {
     fn pace(&mut self, _bytes: usize) -> Result<()> {
+        self.note(Step::Syncing);
         if self.is_cancelled() { Err(Error::backend("the node is shutting down")) } else { Ok(()) }
     }
 

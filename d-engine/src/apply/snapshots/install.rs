@@ -4,27 +4,37 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use d_engine_core::{Error, LogId};
-use d_engine_kv::INSTALL_IN_PLACE_BYTES;
 
 use super::Snapshots;
 use super::label::{Label, Labels};
 use crate::apply::last_applied::install_snapshot;
+use crate::apply::state_files::installs_in_place;
 use crate::snapshots::store::Configuration;
 use crate::util::clock::milliseconds;
 
 impl Snapshots {
+    /// Waits until no build is in the way of an installation. Fails if one hangs.
+    pub(crate) fn wait_to_install(&self) -> Result<(), String> {
+        let counts = self.machine.key_value_counts();
+        if self.files.is_installation_blocked(counts) {
+            tracing::info!(node = self.node, "the received snapshot is waiting for one that this node is taking");
+        }
+        while self.files.is_installation_blocked(counts) {
+            if let Some(why) = self.store.progress.hang() {
+                return Err(why);
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        Ok(())
+    }
+
     /// Loads the received snapshot that is marked for installation into the state machine.
     pub(crate) fn install(&mut self, at: LogId) -> Result<(), Error> {
         let marked = self.store.marked().filter(|(record, _)| record.at() == at);
         let (record, path) =
             marked.ok_or_else(|| Error::invalid(format!("no snapshot for entry {at} has been received")))?;
         let begun = Instant::now();
-        let memory_bytes = self.machine.key_value_counts().and_then(|counts| counts.memory_bytes);
-        let is_in_place = memory_bytes > Some(INSTALL_IN_PLACE_BYTES);
-        // The view of a build would keep the old state in memory.
-        while is_in_place && self.build.is_running() {
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        let is_in_place = installs_in_place(self.machine.key_value_counts());
         self.machine.set_cluster(record.metadata.cluster);
         let job = self.files.installation(record.metadata.size, self.machine.key_value_counts());
         self.store.with_room(&job, || {

@@ -88,11 +88,14 @@ impl NodeCore {
         true
     }
 
-    /// Refuses a snapshot unless there is room to receive it and to install it.
+    /// Refuses a snapshot unless there is room to receive it and to install it, and no hung build is in the way.
     async fn make_room_for(&self, offered: &SnapshotMetadata) -> Result<Job, String> {
         let file_bytes = offered.size;
         let counts = self.call_machine(|machine| machine.key_value_counts()).ok().flatten();
         let files = Arc::clone(&self.state_files);
+        if let Some(why) = self.snapshots.progress.hang().filter(|_| files.is_installation_blocked(counts)) {
+            return Err(format!("node {} cannot install it: {why}", self.id()));
+        }
         let admit = move |store: &SnapshotStore| {
             let job = files.installation(file_bytes, counts);
             // The files of an installation in progress are no shortage, and the store refuses a second one.

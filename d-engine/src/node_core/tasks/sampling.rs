@@ -17,6 +17,9 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(15);
 
 pub(super) async fn report_regularly(mut rounds: Rounds) {
     while let Some(node) = rounds.every(INTERVAL).await {
+        if let Some(stall) = node.snapshots.progress.advance(INTERVAL) {
+            tracing::warn!(node = node.id(), "{stall}");
+        }
         node.report();
     }
 }
@@ -34,7 +37,9 @@ pub(super) async fn measure_storage(node: Weak<NodeCore>) {
             // An error means that the runtime is shutting down.
             let _ = spawn_blocking(sample).await;
         }
+        let snapshots = Arc::clone(&node.snapshots);
         drop(node);
+        let _ = spawn_blocking(move || snapshots.measure_build()).await;
         tokio::time::sleep(MEASURE_INTERVAL).await;
     }
 }

@@ -133,10 +133,10 @@ impl SnapshotStore {
         shelf.lacked_room_at.filter(|at| at.elapsed() < LIFETIME).and_then(|_| shelf.failure.clone())
     }
 
-    /// Why the last build has failed.
+    /// Why the current build has stalled, or the last one has failed.
     #[cfg(feature = "server")]
     pub(crate) fn failure(&self) -> Option<String> {
-        lock(&self.shelf).failure.clone()
+        self.progress.stall().or_else(|| lock(&self.shelf).failure.clone())
     }
 
     /// Gives up what was being built.

@@ -288,3 +288,15 @@ fn a_copy_is_replaced_once_no_transfer_needs_it_and_a_position_once_copies_are_w
     assert_eq!([due(true), due(false)], [[false; 3], [true; 3]]);
     assert!(store.check_newest().unwrap() && store.open_newest().unwrap().is_none() && store.newest_path().is_none());
 }
+
+#[test]
+fn an_offer_does_not_queue_behind_a_hung_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = SnapshotStore::open(dir.path(), 1, CLUSTER).unwrap();
+    let record = offer(b"abc", LogId::new(1, 2));
+    let write = lock(&store.receiving);
+    let refusal = store.begin_receiving(record.clone()).unwrap_err().to_string();
+    assert!(refusal.contains("waiting for the receiver's disk"), "{refusal}");
+    drop(write);
+    store.begin_receiving(record).unwrap();
+}

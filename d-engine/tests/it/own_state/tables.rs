@@ -18,6 +18,8 @@ pub(super) struct Control {
     pub(super) fails_flushes: AtomicBool,
     /// Held to stall flushes.
     pub(super) flush_gate: tokio::sync::Mutex<()>,
+    /// Held to stall applying.
+    pub(super) apply_gate: tokio::sync::Mutex<()>,
     pub(super) flushes: AtomicUsize,
     pub(super) snapshots: AtomicUsize,
     pub(super) installations: AtomicUsize,
@@ -75,6 +77,7 @@ fn link(from: &Path, to: &Path) -> Result<()> {
 #[async_trait]
 impl StateMachine for Tables {
     async fn apply_chunk(&self, chunk: Vec<Entry>) -> Result<()> {
+        drop(self.control.apply_gate.lock().await);
         let mut state = self.state.lock().unwrap();
         for entry in chunk {
             state.0 += std::str::from_utf8(&entry.data).unwrap();
