@@ -10,6 +10,7 @@ mod page;
 mod reader;
 mod restore;
 mod schema;
+mod spool;
 mod tree_reader;
 mod tree_writer;
 mod writer;

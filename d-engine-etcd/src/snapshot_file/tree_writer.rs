@@ -6,7 +6,7 @@ use std::io;
 
 use bytes::BufMut as _;
 
-use super::io_at::write_at;
+use super::io_at::{CHUNK_LEN, write_at};
 use super::page::{BRANCH, BUCKET, ELEMENT_LEN, FREELIST, Header, LEAF, META, META_PAGES, Meta};
 
 const PAGE_LEN: usize = 4096;
@@ -16,12 +16,14 @@ const CHILDREN_MAX: usize = 120;
 /// A key and its value.
 pub(super) type Record = (Vec<u8>, Vec<u8>);
 
-/// Writes a database. It holds one leaf in memory, and the first key of each other one.
+/// Writes a database. It holds the latest pages in memory, and the first key of each other leaf.
 pub(super) struct TreeWriter<'a> {
     file: &'a File,
     /// Where in the file the database begins.
     start: u64,
     pages: u64,
+    /// The latest pages, which are written together.
+    unwritten: Vec<u8>,
     /// The root page of each bucket.
     buckets: BTreeMap<&'static str, u64>,
 }
@@ -34,7 +36,7 @@ struct Child {
 
 impl<'a> TreeWriter<'a> {
     pub(super) fn new(file: &'a File, start: u64) -> Self {
-        Self { file, start, pages: META_PAGES, buckets: BTreeMap::new() }
+        Self { file, start, pages: META_PAGES, unwritten: Vec::new(), buckets: BTreeMap::new() }
     }
 
     /// Writes a bucket. The keys of `records` must ascend.
@@ -72,11 +74,13 @@ impl<'a> TreeWriter<'a> {
         let buckets: Vec<Record> = self.buckets.iter().map(record).collect();
         let root = self.leaf(&buckets, BUCKET)?.page;
         let freelist = self.append(FREELIST, 0, &[])?;
+        self.write_before(self.pages)?;
         for id in 0..META_PAGES {
             // bbolt writes the meta of transaction n to page n % 2.
             let meta = Meta { page_len: PAGE_LEN as u32, root, freelist, pages: self.pages, transaction: id };
-            self.write(Header { id, kind: META, count: 0, overflow: 0 }, &meta.encode())?;
+            self.encode(Header { id, kind: META, count: 0, overflow: 0 }, &meta.encode());
         }
+        self.write_before(META_PAGES)?;
         Ok(self.pages * PAGE_LEN as u64)
     }
 
@@ -110,17 +114,25 @@ impl<'a> TreeWriter<'a> {
     /// Writes the next page, and returns its id.
     fn append(&mut self, kind: u16, count: usize, body: &[u8]) -> io::Result<u64> {
         let (id, pages) = (self.pages, (Header::LEN + body.len()).div_ceil(PAGE_LEN));
-        self.write(Header { id, kind, count: narrow(count)?, overflow: narrow(pages - 1)? }, body)?;
+        self.encode(Header { id, kind, count: narrow(count)?, overflow: narrow(pages - 1)? }, body);
         self.pages += pages as u64;
+        if self.unwritten.len() >= CHUNK_LEN {
+            self.write_before(self.pages)?;
+        }
         Ok(id)
     }
 
-    fn write(&self, header: Header, body: &[u8]) -> io::Result<()> {
-        let mut page = Vec::with_capacity(PAGE_LEN);
-        header.encode(&mut page);
-        page.put_slice(body);
-        page.resize(page.len().next_multiple_of(PAGE_LEN), 0);
-        write_at(self.file, self.start + header.id * PAGE_LEN as u64, &page)
+    fn encode(&mut self, header: Header, body: &[u8]) {
+        header.encode(&mut self.unwritten);
+        self.unwritten.put_slice(body);
+        self.unwritten.resize(self.unwritten.len().next_multiple_of(PAGE_LEN), 0);
+    }
+
+    /// Writes the unwritten pages, which end before `page`.
+    fn write_before(&mut self, page: u64) -> io::Result<()> {
+        write_at(self.file, self.start + page * PAGE_LEN as u64 - self.unwritten.len() as u64, &self.unwritten)?;
+        self.unwritten.clear();
+        Ok(())
     }
 }
 

@@ -2,16 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufWriter, Seek as _, Write as _};
+use std::io::{self, Seek as _};
 
-use d_engine_core::snapshot::Steady;
 use prost::Message as _;
 
 use super::contents::Contents;
-use super::io_at::read_at;
 use super::schema::{
     COMPACTION_KEYS, FIRST_REVISION, KEY_BUCKET, LEASE_BUCKET, Lease, META_BUCKET, OTHER_BUCKETS, Revision,
 };
+use super::spool::Spool;
 use super::tree_writer::TreeWriter;
 use crate::proto::mvccpb::KeyValue;
 
@@ -19,20 +18,11 @@ use crate::proto::mvccpb::KeyValue;
 ///
 /// etcd sorts records by revision, while callers have them by key. So records are first spooled to the file, and
 /// [`finish`](Writer::finish) builds the database behind them and moves it to the front. Until then the file has up to twice its
-/// final length; memory holds 24 bytes for each key, and no values.
+/// final length; memory holds 24 bytes for each key, and up to 16 MiB of values.
 #[derive(Debug)]
 pub struct Writer {
-    spool: BufWriter<Steady<File>>,
-    spool_len: u64,
-    records: Vec<Spooled>,
+    spool: Spool,
     leases: BTreeMap<i64, i64>,
-}
-
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Spooled {
-    revision: i64,
-    offset: u64,
-    len: usize,
 }
 
 impl Writer {
@@ -46,12 +36,7 @@ impl Writer {
             file.set_len(0)?;
         }
         file.rewind()?;
-        Ok(Self {
-            spool: BufWriter::new(Steady::new(file)),
-            spool_len: 0,
-            records: Vec::new(),
-            leases: BTreeMap::new(),
-        })
+        Ok(Self { spool: Spool::new(file), leases: BTreeMap::new() })
     }
 
     /// Adds a key, with etcd's revisions. Keys may come in any order, each once.
@@ -61,10 +46,7 @@ impl Writer {
     /// # Errors
     /// Those of the file.
     pub fn key(&mut self, key: &KeyValue) -> io::Result<()> {
-        let record = key.encode_to_vec();
-        self.spool.write_all(&record)?;
-        self.records.push(Spooled { revision: key.mod_revision, offset: self.spool_len, len: record.len() });
-        self.spool_len += record.len() as u64;
+        self.spool.push(key.mod_revision, &key.encode_to_vec())?;
         if key.lease != 0 {
             self.leases.entry(key.lease).or_insert(0);
         }
@@ -86,19 +68,16 @@ impl Writer {
 
     /// Like [`finish`](Self::finish), but leaves the database behind the spool.
     pub(crate) fn finish_in_place(self, revision: i64) -> io::Result<Contents> {
-        let Self { spool, spool_len, mut records, leases } = self;
-        records.sort_unstable();
-        if let Some(last) = records.last().filter(|last| last.revision > revision) {
-            let why = format!("a snapshot at revision {revision} cannot contain a key from revision {}", last.revision);
+        let Self { spool, leases } = self;
+        let spool = spool.finish()?;
+        if let Some(last) = spool.last_revision().filter(|last| *last > revision) {
+            let why = format!("a snapshot at revision {revision} cannot contain a key from revision {last}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         }
-        let file = spool.into_inner()?.into_inner();
-        let mut database = TreeWriter::new(&file, spool_len);
+        let start = spool.end();
+        let mut database = TreeWriter::new(&spool.file, start);
 
-        let transactions = records.chunk_by(|one, other| one.revision == other.revision);
-        let changes = transactions.flat_map(|changes| changes.iter().zip(0..)).map(|(record, sub)| {
-            Ok((Revision::encode(record.revision, sub), read_at(&file, record.offset, record.len)?))
-        });
+        let changes = spool.read().map(|read| read.map(|(main, sub, record)| (Revision::encode(main, sub), record)));
         database.bucket(KEY_BUCKET, changes)?;
 
         // As bytes, negative ids sort last.
@@ -115,6 +94,6 @@ impl Writer {
             database.bucket(name, [])?;
         }
         let len = database.finish()?;
-        Ok(Contents::new(file, spool_len..spool_len + len))
+        Ok(Contents::new(spool.file, start..start + len))
     }
 }
