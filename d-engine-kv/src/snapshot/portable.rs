@@ -93,7 +93,9 @@ impl Verified {
     /// newer version wrote, `Io`.
     pub(crate) fn open(metadata: &SnapshotMetadata, path: &Path) -> Result<Self> {
         let (file, digest) = (open_file(metadata, path)?, RefCell::default());
-        let mut reader = SnapshotReader::new(ChecksumReader { input: &file, digest: &digest }).map_err(named(path))?;
+        let mut reader = SnapshotReader::new(ChecksumReader { input: &file, digest: &digest })
+            .map_err(named(path))?
+            .without_digest();
         let header = reader.header();
         let mut content = Content::default();
         while let Some((key, value)) = reader.next_record().map_err(named(path))? {
@@ -125,7 +127,7 @@ impl Verified {
     }
 }
 
-/// Loads a snapshot into an empty store, reading and hashing it once, and returns the bookkeeping. The result need not be durable.
+/// Loads a snapshot into an empty store, reading and hashing it once, and returns the bookkeeping.
 ///
 /// The checks of [`Verified::open`] end before the pairs do, so a failed check aborts the replacement. `verified` is called after
 /// them, before any key is readable.
@@ -134,6 +136,7 @@ pub(crate) fn load(
     path: &Path,
     store: &dyn KvStore,
     cluster: Option<u128>,
+    is_durable: bool,
     verified: impl Fn(&Access),
 ) -> Result<Bookkeeping> {
     let (file, digest) = (open_file(metadata, path)?, RefCell::default());
@@ -155,7 +158,12 @@ pub(crate) fn load(
         verified(&content.tables.access);
         Ok(None)
     };
-    store.replace_all_unflushed(&mut stored_pairs(std::iter::from_fn(|| next().transpose()).fuse(), book, cluster))?;
+    let mut pairs = stored_pairs(std::iter::from_fn(|| next().transpose()).fuse(), book, cluster);
+    if is_durable {
+        store.replace_all(&mut pairs)?;
+    } else {
+        store.replace_all_unflushed(&mut pairs)?;
+    }
     Ok(book)
 }
 

@@ -55,7 +55,7 @@ pub(crate) fn install(
     is_durable: bool,
 ) -> Result<()> {
     // A store may free its old contents first, so only an empty one is given a snapshot that has not been verified yet.
-    let is_one_pass = !is_durable && shared.reads.book.now() == Bookkeeping::default();
+    let is_one_pass = shared.reads.book.now() == Bookkeeping::default();
     let checkpoint = path.parent().filter(|dir| path.ends_with(portable::SNAPSHOT_FILE) && checkpoint::is_in(dir));
     let verified =
         (!is_one_pass && checkpoint.is_none()).then(|| portable::Verified::open(metadata, path)).transpose()?;
@@ -67,7 +67,7 @@ pub(crate) fn install(
             verified.install(&*shared.store, cluster, is_durable)
         }
         (None, Some(dir)) => checkpoint::install(metadata, dir, &*shared.store, cluster, show),
-        (None, None) => portable::load(metadata, path, &*shared.store, cluster, show),
+        (None, None) => portable::load(metadata, path, &*shared.store, cluster, is_durable, show),
     };
     writer.replace(shared, install, || snapshot_history::load(path))
 }
