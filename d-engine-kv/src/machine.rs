@@ -28,6 +28,7 @@ use crate::read::digest;
 use crate::read::reads::Reads;
 use crate::shared::Shared;
 use crate::snapshot::{portable, replica};
+use crate::store::cold_reads::ColdReads;
 use crate::store::deferred_delete::SweptStore;
 use crate::store::scan::Present;
 use crate::store::stack;
@@ -88,6 +89,7 @@ impl KvStateMachine {
             ticker: Ticker::new(),
             shared: Shared {
                 store,
+                cold_reads: ColdReads::new(),
                 history_layout: HistoryLayout::ByKey,
                 reads,
                 lease_clock,

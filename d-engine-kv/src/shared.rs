@@ -12,6 +12,7 @@ use crate::history::past::HistoryLayout;
 use crate::leases::clock::LeaseClock;
 use crate::read::query::{answer, lease};
 use crate::read::reads::Reads;
+use crate::store::cold_reads::ColdReads;
 use crate::store::deferred_delete::SweptStore;
 use crate::store::scan::{Present, read_view};
 use crate::tables::Tables;
@@ -20,6 +21,7 @@ use crate::watch::Watches;
 /// The writer publishes each change to these parts.
 pub(crate) struct Shared {
     pub(crate) store: Arc<SweptStore>,
+    pub(crate) cold_reads: ColdReads,
     pub(crate) history_layout: HistoryLayout,
     pub(crate) reads: Reads,
     pub(crate) lease_clock: Mutex<LeaseClock>,

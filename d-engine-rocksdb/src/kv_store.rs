@@ -24,7 +24,6 @@ use crate::directory::{Content, Directory, replace_file, sync_dir};
 use crate::error::{Failures, unchanged};
 use crate::flush::flush_memtables;
 use crate::generation::{self, Generation};
-use crate::multi_get::multi_get;
 use crate::options::{self, RocksKvOptions};
 use crate::reclaim;
 use crate::stalls::StallLimits;
@@ -178,7 +177,9 @@ impl KvStore for RocksKvStore {
     }
 
     fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
-        self.failures.read("reading keys", multi_get(self.current().db(), keys))
+        let found = self.current().db().snapshot().multi_get(keys);
+        let values = found.into_iter().map(|found| found.map(|value| value.map(Bytes::from)));
+        self.failures.read("reading keys", values.collect::<Result<Vec<_>, _>>())
     }
 
     fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>, Error> {

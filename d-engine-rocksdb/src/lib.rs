@@ -33,7 +33,6 @@ mod log_store;
 mod manifest;
 mod meta_store;
 mod metrics;
-mod multi_get;
 mod options;
 mod partitioning;
 mod reclaim;

@@ -63,7 +63,7 @@ pub(crate) fn evaluate(
     while responses.len() < chunk.len() && overlay.budget.may_read_ahead() {
         let rest = &chunk[responses.len()..];
         let steps = decode(rest, &mut overlay)?;
-        overlay.load()?;
+        overlay.load(|keys| shared.cold_reads.get_many(&shared.store, keys))?;
         for (Step { session, work }, entry) in steps.into_iter().zip(rest) {
             let response = match session {
                 None => outcomes.encode(&run(work, entry.index, &mut overlay, tables, handler)?),

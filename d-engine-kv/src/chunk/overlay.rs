@@ -203,14 +203,14 @@ impl<'a> Overlay<'a> {
     }
 
     /// Reads the places that were reserved since the last call.
-    pub(crate) fn load(&mut self) -> Result<()> {
+    pub(crate) fn load(&mut self, get_many: impl FnOnce(&[Bytes]) -> Result<Vec<Option<Bytes>>>) -> Result<()> {
         let asked = std::mem::take(&mut self.reserved);
         self.reserved_cost = 0;
         if asked == 0 {
             return Ok(());
         }
         let first = self.keys.len() - asked;
-        let values = self.store.get_many(&self.keys[first..])?;
+        let values = get_many(&self.keys[first..])?;
         if values.len() != asked {
             let found = values.len();
             return Err(Error::backend(format!("KvStore::get_many returned {found} values for {asked} keys")));
@@ -743,7 +743,7 @@ mod tests {
         let mut overlay =
             Overlay::new(store, Bookkeeping { revision: 100, ..Bookkeeping::default() }, 20, budget, deferral);
         let places: Vec<_> = (0..20).map(|key| overlay.reserve_put(&[key], &[7; 200])).collect();
-        overlay.load().unwrap();
+        overlay.load(|keys| store.get_many(keys)).unwrap();
         places[..puts].iter().for_each(|place| overlay.put(*place, &[7; 200], 0, &mut Leases::default()).unwrap());
         let (batch, changes, ..) = overlay.finish();
         store.write(batch).unwrap();

@@ -1,5 +1,6 @@
 //! Wrappers that make every store look the same to the state machine, and scans over a store.
 
+pub(crate) mod cold_reads;
 pub(crate) mod deferred_delete;
 pub(crate) mod long_records;
 pub(crate) mod merge;
