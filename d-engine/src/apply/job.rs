@@ -17,6 +17,8 @@ pub(crate) type ApplyQueue = Queue<ApplyJob>;
 const GATHERED_MAX: usize = 256;
 /// The maximum number of jobs that a thread other than the apply thread performs at once.
 const FEW_JOBS: usize = 1024;
+/// The maximum size of merged entries. The first caller waits for all of them, and so does the next tick.
+const MERGED_BYTES_MAX: usize = 256 << 10;
 
 pub(crate) enum ApplyJob {
     /// Registers a caller whose command was appended as the entry `at`.
@@ -79,6 +81,35 @@ impl ApplyJob {
     }
 }
 
+/// Merges queued commits, so that a store reads all their keys at once. Callers that were queued between them are registered first.
+pub(super) fn merge_commits(jobs: &mut Vec<ApplyJob>) {
+    // The place of the latest commit, and its size.
+    let mut open: Option<(usize, usize)> = None;
+    for place in 0..jobs.len() {
+        let (earlier, rest) = jobs.split_at_mut(place);
+        match &mut rest[0] {
+            ApplyJob::Expect { .. } | ApplyJob::ReadAt { .. } => {}
+            ApplyJob::Apply { first, entries, .. } if !entries.is_empty() => {
+                let mut bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
+                if let Some((open, open_bytes)) = open
+                    && bytes + open_bytes <= MERGED_BYTES_MAX
+                    && let ApplyJob::Apply { first: open_first, last, entries: merged } = &mut earlier[open]
+                    && *last + 1 == *first
+                {
+                    merged.append(entries);
+                    std::mem::swap(merged, entries);
+                    // This leaves the earlier job with an empty range.
+                    std::mem::swap(open_first, first);
+                    bytes += open_bytes;
+                }
+                open = Some((place, bytes));
+            }
+            _ => open = None,
+        }
+    }
+    jobs.retain(|job| !matches!(job, ApplyJob::Apply { first, last, .. } if first > last));
+}
+
 /// Whether the jobs are only a few entries to apply, so that a follower should wait for more.
 pub(super) fn is_worth_gathering(jobs: &[ApplyJob]) -> bool {
     let few = jobs.iter().try_fold(0, |count, job| job.few_entries().map(|more| count + more));
@@ -111,4 +142,35 @@ pub(super) fn are_few(jobs: &[ApplyJob], leads: bool, pace: &Pace) -> bool {
             _ => false,
         });
     are_simple && (is_awaited || entries_count == 0) && pace.is_quick(entries_count)
+}
+
+#[cfg(test)]
+mod tests {
+    use d_engine_core::EntryKind;
+
+    use super::*;
+
+    fn commit(index: u64, bytes: usize) -> ApplyJob {
+        ApplyJob::Apply {
+            first: index,
+            last: index,
+            entries: vec![Entry::new(index, 1, EntryKind::Command, vec![0; bytes])],
+        }
+    }
+
+    #[test]
+    fn commits_are_merged_in_order_up_to_a_size_and_never_across_other_work() {
+        let mut jobs = vec![commit(1, 1), commit(2, 1), commit(3, 1), commit(4, MERGED_BYTES_MAX), commit(5, 1)];
+        jobs.extend([ApplyJob::Fail { why: String::new() }, commit(6, 1)]);
+        jobs.extend([ApplyJob::Apply { first: 7, last: 8, entries: Vec::new() }, commit(9, 1), commit(10, 1)]);
+        merge_commits(&mut jobs);
+        let ranges = jobs.iter().map(|job| match job {
+            ApplyJob::Apply { first, last, entries } => {
+                assert!(*first == 7 || entries.iter().map(|entry| entry.index).eq(*first..=*last));
+                *first..=*last
+            }
+            _ => 0..=0,
+        });
+        assert_eq!(Vec::from_iter(ranges), [1..=3, 4..=4, 5..=5, 0..=0, 6..=6, 7..=8, 9..=10]);
+    }
 }

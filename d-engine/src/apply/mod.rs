@@ -41,7 +41,7 @@ use access_floor::AccessFloor;
 use checks::Checks;
 use chunk::Unfinished;
 pub(crate) use job::{ApplyJob, ApplyQueue};
-use job::{are_few, is_over};
+use job::{are_few, is_over, merge_commits};
 use pace::Pace;
 use recent::RecentResults;
 use reclaim::Reclaim;
@@ -85,6 +85,8 @@ pub(crate) struct Applier {
     clock: Ticks,
     /// Whether threads other than the apply thread may apply entries.
     may_apply_elsewhere: bool,
+    /// Only a store on disk gains from that. A custom state machine may be slow, and would show progress less often.
+    merges_commits: bool,
     pace: Pace,
     unfinished: Option<Unfinished>,
     jobs: Vec<ApplyJob>,
@@ -107,6 +109,7 @@ impl Applier {
         let has_others = runtime.runtime_flavor() != RuntimeFlavor::CurrentThread;
         Self {
             may_apply_elsewhere: has_others && machine.never_waits(),
+            merges_commits: machine::is_data_on_disk(&*machine),
             machine,
             log,
             runtime,
@@ -153,6 +156,9 @@ impl Applier {
     pub(crate) fn perform_all(&mut self, queue: &ApplyQueue, events: &EventLoop) {
         let mut jobs = self.finish(events);
         queue.take_more(&mut jobs);
+        if self.merges_commits {
+            merge_commits(&mut jobs);
+        }
         for job in jobs.drain(..) {
             let is_work = job.is_work();
             self.perform(job, true, events);
