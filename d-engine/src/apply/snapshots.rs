@@ -98,6 +98,7 @@ impl Snapshots {
     /// Begins a snapshot if one is due, or a caller waits for one.
     pub(crate) fn maybe_begin(&mut self, log: &dyn LogStore) {
         self.meter.measure(log, self.schedule.last_at);
+        self.publish_staleness();
         self.answer_waiting();
         let is_requested = !self.is_building() && self.requests.are_waiting();
         if let Some(reason) = self.reason().or(is_requested.then_some(Reason::Request)) {

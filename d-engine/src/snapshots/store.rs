@@ -65,6 +65,8 @@ pub(crate) struct SnapshotStore {
     place: Place,
     budgets: room::Budgets,
     is_loading: AtomicBool,
+    /// A new snapshot would cost less than a peer's replay of the entries after the newest one.
+    pub(crate) is_stale: AtomicBool,
     demand: local::Demand,
     pub(crate) progress: progress::Progress,
 }
@@ -204,6 +206,7 @@ impl SnapshotStore {
             place,
             budgets: room::Budgets::default(),
             is_loading: AtomicBool::new(false),
+            is_stale: AtomicBool::new(false),
             demand: local::Demand::default(),
             progress: progress::Progress::default(),
         }

@@ -20,6 +20,8 @@ pub(crate) struct Retries {
     /// The earliest time for the next attempt.
     pub(super) not_before: Option<Instant>,
     warned: Option<Instant>,
+    /// The replica has had its choice of a snapshot. Another new one would keep an interrupted transfer from resuming.
+    pub(super) has_begun: bool,
     /// The latest offer for which the replica had no room, and its time.
     pub(super) refused: Option<(SnapshotOffer, Instant)>,
 }
@@ -28,7 +30,10 @@ impl Retries {
     /// Records the response to an offer. A failure other than a lack of room says nothing about the replica's room.
     pub(super) fn note_offer<T>(&mut self, offer: SnapshotOffer, response: &Result<T, String>, now: Instant) {
         match response {
-            Ok(_) => self.refused = None,
+            Ok(_) => {
+                self.refused = None;
+                self.has_begun = true;
+            }
             // The released protocol carries a refusal only as text.
             Err(why) if FailureKind::of_text(why) == FailureKind::DiskFull => self.refused = Some((offer, now)),
             Err(_) => {}

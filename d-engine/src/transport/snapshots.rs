@@ -2,8 +2,10 @@
 //!
 //! Only one chunk is in memory at a time, and it is read on tokio's blocking pool. Dropping the future cancels a
 //! transfer, and the next transfer of the same snapshot resumes from what has arrived. If the snapshot is damaged,
-//! missing or local, the node takes a new one as soon as the replica responds and has room.
+//! missing or local, the node takes a new one as soon as the replica responds and has room. It also does so if that costs less than the
+//! replica's replay of the later entries.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -95,6 +97,7 @@ impl Sending {
 
     /// Sends the newest snapshot without verifying it. If that fails because of the snapshot, sends one that has replaced it.
     async fn attempt(&self) -> Result<Option<LogId>, String> {
+        self.maybe_refresh().await?;
         let failed = match open_newest(&self.store).await {
             Ok(opened) => {
                 let record = Arc::clone(&opened.record);
@@ -105,16 +108,35 @@ impl Sending {
             }
             Err(_) => None,
         };
-        if timeout(RESPONSE_TIMEOUT, self.responded.notified()).await.is_err() {
-            return Err(format!("node {} does not respond", self.to));
-        }
+        self.wait_for_response().await?;
         self.repeat_refused_offer().await?;
         let _portable = self.store.demand_portable();
-        let opened = open_portable(&self.store, || self.request_snapshot(), |why| why).await?;
+        let opened = open_portable(&self.store, || self.request_snapshot(Freshness::Any), |why| why).await?;
         match failed {
             Some((record, why)) if Arc::ptr_eq(&record, &opened.record) => Err(why),
             _ => self.send(opened).await.map_err(|not_sent| not_sent.why),
         }
+    }
+
+    /// Replaces a stale snapshot before the first transfer. If that fails, the old one is sent.
+    async fn maybe_refresh(&self) -> Result<(), String> {
+        let is_stale = self.store.is_stale.load(Ordering::Relaxed) && self.store.progress.stall().is_none();
+        if !is_stale || lock(&self.retries).has_begun || !self.store.newest().is_some_and(|it| it.is_portable()) {
+            return Ok(());
+        }
+        self.wait_for_response().await?;
+        lock(&self.retries).has_begun = true;
+        let _portable = self.store.demand_portable();
+        // A build in progress is recent enough.
+        let freshness = if self.store.progress.is_running() { Freshness::Any } else { Freshness::Current };
+        let _ = self.request_snapshot(freshness).await;
+        Ok(())
+    }
+
+    async fn wait_for_response(&self) -> Result<(), String> {
+        timeout(RESPONSE_TIMEOUT, self.responded.notified())
+            .await
+            .map_err(|_| format!("node {} does not respond", self.to))
     }
 
     /// Fails if the replica still refuses the last snapshot. That file may be gone, so an accepted transfer is cancelled.
@@ -127,9 +149,9 @@ impl Sending {
         Ok(())
     }
 
-    async fn request_snapshot(&self) -> Result<LogId, String> {
+    async fn request_snapshot(&self, freshness: Freshness) -> Result<LogId, String> {
         const REFUSED: &str = "this node cannot take a snapshot, because it is overloaded or stopping";
-        self.events.snapshot_with(Freshness::Any).map_err(|_| REFUSED)?.await.map_err(|refusal| match refusal {
+        self.events.snapshot_with(freshness).map_err(|_| REFUSED)?.await.map_err(|refusal| match refusal {
             Refusal::Rejected(Rejection::Unavailable { why }) | Refusal::Unknown(why) => why,
             _ => REFUSED.to_owned(),
         })

@@ -24,6 +24,7 @@ mod damaged_tail;
 mod dead_ends;
 mod external_stores;
 mod failing_storage;
+mod fresh_snapshots;
 mod full_disks;
 mod history_layout;
 mod identity;

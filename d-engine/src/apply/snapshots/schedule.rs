@@ -1,11 +1,13 @@
 //! Decides when a snapshot is due.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use d_engine_core::{Error, LogId};
 
 use super::Snapshots;
 use super::build::Method;
+use crate::apply::machine::is_data_on_disk;
 use crate::damage::is_disk_full;
 use crate::snapshots::store::SnapshotStore;
 
@@ -19,6 +21,11 @@ const START_DELAY: Duration = Duration::from_secs(1);
 
 /// How often the store is asked whether the last snapshot should be replaced.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(2);
+
+/// On disk, replaying a byte of the log takes about this many times as long as writing a byte of a snapshot. In memory, they are equal.
+const REPLAY_COST: u64 = 5;
+/// A replay of less than this is quick anyway.
+const STALE_BYTES_MIN: u64 = 4 << 20;
 
 /// Why a snapshot is taken.
 #[derive(Clone, Copy)]
@@ -137,6 +144,13 @@ impl Snapshots {
             && self.schedule.is_supported
             && !self.schedule.is_resting()
             && self.store.is_replacement_due(self.method != Method::Copy, self.schedule.demanded_at.elapsed())
+    }
+
+    /// Tells transfers whether to request a new snapshot.
+    pub(super) fn publish_staleness(&self) {
+        let bytes_max = STALE_BYTES_MIN.max(self.schedule.last_size / REPLAY_COST);
+        let is_stale = self.meter.bytes(self.schedule.last_at) > bytes_max && is_data_on_disk(&*self.machine);
+        self.store.is_stale.store(is_stale, Ordering::Relaxed);
     }
 
     /// Makes a snapshot due, unless the last one includes every applied entry.

@@ -60,7 +60,6 @@ impl Progress {
     }
 
     /// What the build is waiting for, if an operator should know.
-    #[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only `doctor` asks"))]
     pub(crate) fn stall(&self) -> Option<String> {
         lock(&self.0).describe_after(REPORT_AFTER)
     }
