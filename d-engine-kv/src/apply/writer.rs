@@ -250,10 +250,17 @@ impl Writer {
     ) -> Result<()> {
         let mut live = write_lock(&self.live);
         let was_stale = std::mem::replace(&mut live.stale, true);
+        let was_empty = shared.reads.book.now() == Bookkeeping::default();
         shared.app.interrupt_queries();
         shared.reads.paging.holds.interrupt();
         let installed = shared.reads.replace(|| install(live.cluster)).inspect_err(|_| shared.show_stored_access());
-        if !was_stale && matches!(installed, Err(Error::NoSpace { .. })) {
+        let is_refused = match &installed {
+            Err(Error::NoSpace { .. }) => true,
+            // An empty store is given a snapshot while that is being verified.
+            Err(Error::Corrupt { .. } | Error::Invalid { .. } | Error::Unsupported { .. }) => was_empty,
+            _ => false,
+        };
+        if !was_stale && is_refused {
             self.resume_if_unchanged(shared, &mut live);
         }
         let book = installed?;

@@ -117,6 +117,9 @@ fn a_damaged_file_leaves_the_old_state() {
         fs::write(&path, bad).unwrap();
         assert!(install(&target, &metadata, dir.path()).is_err(), "bad file {number}");
         assert_eq!(state(&target), before, "bad file {number}");
+        let empty = machine();
+        assert!(install(&empty, &metadata, dir.path()).is_err(), "bad file {number}");
+        assert_eq!(state(&empty), state(&machine()), "bad file {number}");
     }
     fs::write(&path, &good).unwrap();
     let mut other = metadata.clone();
