@@ -15,6 +15,8 @@ pub(super) struct LogMeter {
     bytes: u64,
     /// The part of `bytes` that the latest build covers.
     covered_bytes: u64,
+    /// What the entries since the latest build occupy beyond their encoded length.
+    padding_bytes: u64,
     /// The latest entries, which count with their encoded length until the log has measured them.
     unmeasured: Option<Unmeasured>,
     /// Whether the log reports its disk space, once it has been asked.
@@ -46,17 +48,24 @@ impl LogMeter {
     /// A build begins that covers all entries so far.
     pub(super) fn cover(&mut self) {
         self.covered_bytes = self.bytes;
+        self.padding_bytes = 0;
     }
 
     /// A snapshot is complete. If it `is_behind` the state, the entries that were applied during its build stay in the log.
     pub(super) fn forget_covered(&mut self, is_behind: bool) {
         let covered_bytes = std::mem::take(&mut self.covered_bytes);
         self.bytes = if is_behind { self.bytes.saturating_sub(covered_bytes) } else { 0 };
+        self.padding_bytes = self.padding_bytes.min(self.bytes);
     }
 
     /// The disk space of the entries that were applied since the snapshot at `last_at`.
     pub(super) fn bytes(&self, last_at: u64) -> u64 {
         self.bytes + if self.restored > last_at { self.sizes.bytes_of(self.restored) } else { 0 }
+    }
+
+    /// The same without padding, as far as that is known.
+    pub(super) fn encoded_bytes(&self, last_at: u64) -> u64 {
+        self.bytes(last_at).saturating_sub(self.padding_bytes)
     }
 
     pub(super) fn count(&mut self, entry: &Entry) {
@@ -76,7 +85,9 @@ impl LogMeter {
         if let Some(Unmeasured { first, last, encoded_bytes }) = self.unmeasured.take()
             && let Some(bytes) = log.disk_bytes(first..=last)
         {
-            self.add(last, bytes.saturating_sub(encoded_bytes));
+            let padding_bytes = bytes.saturating_sub(encoded_bytes);
+            self.padding_bytes += padding_bytes;
+            self.add(last, padding_bytes);
         }
     }
 

@@ -149,7 +149,7 @@ impl Snapshots {
     /// Tells transfers whether to request a new snapshot.
     pub(super) fn publish_staleness(&self) {
         let bytes_max = STALE_BYTES_MIN.max(self.schedule.last_size / REPLAY_COST);
-        let is_stale = self.meter.bytes(self.schedule.last_at) > bytes_max && is_data_on_disk(&*self.machine);
+        let is_stale = self.meter.encoded_bytes(self.schedule.last_at) > bytes_max && is_data_on_disk(&*self.machine);
         self.store.is_stale.store(is_stale, Ordering::Relaxed);
     }
 
