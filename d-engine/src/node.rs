@@ -375,7 +375,7 @@ impl Node {
     /// Transfers leadership to the voter `to`.
     ///
     /// Writes continue until the target has responded and caught up, and then wait while it takes over. Each of the two steps may take
-    /// one election timeout.
+    /// one election timeout. A target that is behind in applying its log first gets half of the request timeout for that.
     ///
     /// # Errors
     /// `Rejected` with [`MembershipError::NotTransferred`](crate::MembershipError::NotTransferred) means that the transfer failed; the

@@ -295,11 +295,15 @@ impl Applier {
     /// Replaces the state with a received snapshot. If the state machine rejects the file, the old state remains.
     fn install(&mut self, last_included: LogId, events: &EventLoop) {
         self.checks.iter_mut().for_each(Checks::interrupt);
-        if let Err(why) = self.snapshots.wait_to_install() {
-            tracing::error!(why, "cannot install a received snapshot; keeping the previous state");
-            self.snapshots.store.discard(last_included, false);
-            return events.report(Input::SnapshotInstalled { last_included, ok: false });
-        }
+        let files = Arc::clone(&self.snapshots.files);
+        let _no_flush = match files.wait_to_install(self.machine.key_value_counts()) {
+            Ok(guard) => guard,
+            Err(why) => {
+                tracing::error!(why, "cannot install a received snapshot; keeping the previous state");
+                self.snapshots.store.discard(last_included, false);
+                return events.report(Input::SnapshotInstalled { last_included, ok: false });
+            }
+        };
         let queue = Arc::clone(&self.snapshots.queue);
         // After any other error, the state may already have been replaced, so only this file can complete the installation.
         let mut is_state_intact = true;

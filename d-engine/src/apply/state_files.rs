@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
+use std::time::Duration;
 
 use d_engine_core::space::check_optional_copy;
 use d_engine_core::{Error, KeyValueCounts, Result, StateMachine};
@@ -62,14 +63,33 @@ impl StateFiles {
     }
 
     /// A custom state machine need not expect a flush while it replaces its database.
-    pub(super) fn exclude_flushes(&self) -> MutexGuard<'_, ()> {
+    fn exclude_flushes(&self) -> MutexGuard<'_, ()> {
         lock(&self.flushing)
     }
 
-    /// Whether an installation must wait for the running build: for its flush, or for its view, which keeps the old state in memory.
-    pub(crate) fn is_installation_blocked(&self, counts: Option<KeyValueCounts>) -> bool {
-        self.snapshots.progress.is_running()
-            && (installs_in_place(counts) || matches!(self.flushing.try_lock(), Err(TryLockError::WouldBlock)))
+    /// Keeps flushes away from an installation. Returns `None` if that must wait for the running build: for its flush, or for its view,
+    /// which keeps the old state in memory.
+    pub(crate) fn try_to_install(&self, counts: Option<KeyValueCounts>) -> Option<MutexGuard<'_, ()>> {
+        match self.flushing.try_lock() {
+            _ if installs_in_place(counts) && self.snapshots.progress.is_running() => None,
+            Ok(guard) => Some(guard),
+            Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
+            Err(TryLockError::WouldBlock) => None,
+        }
+    }
+
+    /// Waits until [`try_to_install`](Self::try_to_install) succeeds. Fails if the build hangs.
+    pub(super) fn wait_to_install(&self, counts: Option<KeyValueCounts>) -> Result<MutexGuard<'_, ()>, String> {
+        if self.try_to_install(counts).is_none() {
+            tracing::info!("the received snapshot is waiting for one that this node is taking");
+        }
+        loop {
+            match (self.try_to_install(counts), self.snapshots.progress.hang()) {
+                (Some(guard), _) => return Ok(guard),
+                (None, Some(why)) => return Err(why),
+                (None, None) => std::thread::sleep(Duration::from_millis(10)),
+            }
+        }
     }
 
     /// Flushes `machine`. For a store in memory, that writes a copy of the state which only speeds up the next start, so it is skipped

@@ -21,6 +21,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::event_loop::{EventLoop, Freshness, Refusal};
 use crate::metrics::Work;
+use crate::snapshots::store::progress::Progress;
 use crate::snapshots::store::{Opened, Record, SnapshotStore};
 use crate::transport::Transport;
 use crate::transport::retries::Retries;
@@ -30,6 +31,8 @@ use crate::view::View;
 
 /// How long an attempt waits for a response from the replica, without which it does not request a new snapshot.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a transfer that has an old snapshot waits for a build that has not begun, or has stalled.
+const REFRESH_PATIENCE: Duration = Duration::from_secs(5);
 /// How long a replica may take for one chunk. The slowest link that can carry a snapshot needs two minutes.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// A replica reports no progress while it installs a snapshot, so it gets the time for a chunk, plus that for all bytes at this rate.
@@ -129,7 +132,14 @@ impl Sending {
         let _portable = self.store.demand_portable();
         // A build in progress is recent enough.
         let freshness = if self.store.progress.is_running() { Freshness::Any } else { Freshness::Current };
-        let _ = self.request_snapshot(freshness).await;
+        let mut advanced_at = Instant::now();
+        let objection = |progress: &Progress| {
+            if progress.is_running() && progress.stall().is_none() {
+                advanced_at = Instant::now();
+            }
+            (advanced_at.elapsed() >= REFRESH_PATIENCE).then_some(())
+        };
+        let _ = self.store.progress.wait(self.request_snapshot(freshness), objection).await;
         Ok(())
     }
 
@@ -151,7 +161,8 @@ impl Sending {
 
     async fn request_snapshot(&self, freshness: Freshness) -> Result<LogId, String> {
         const REFUSED: &str = "this node cannot take a snapshot, because it is overloaded or stopping";
-        self.events.snapshot_with(freshness).map_err(|_| REFUSED)?.await.map_err(|refusal| match refusal {
+        let request = self.events.snapshot_with(freshness).map_err(|_| REFUSED)?;
+        self.store.progress.wait(request, Progress::hang).await?.map_err(|refusal| match refusal {
             Refusal::Rejected(Rejection::Unavailable { why }) | Refusal::Unknown(why) => why,
             _ => REFUSED.to_owned(),
         })

@@ -98,6 +98,7 @@ impl Snapshots {
         self.requests.serve_all();
         let label = self.labels.applied.clone();
         let at = label.at;
+        self.store.progress.note(Some(Step::Writing));
         // Taking a snapshot does not change the state, and every replica would panic in the same way, so the node continues.
         let captured = unless_panic(self.machine.is_key_value(), || self.capture(at));
         match captured.and_then(|captured| self.on_thread(move |worker| worker.complete(captured, &label))) {
@@ -196,6 +197,7 @@ impl Snapshots {
     }
 
     fn conclude(&mut self, reason: Reason, at: LogId, result: Result<()>) {
+        self.store.progress.note(None);
         let was_waiting = self.store.shortage().is_some();
         self.store.note_failure(result.as_ref().err());
         match &result {
@@ -230,7 +232,9 @@ impl Snapshots {
     /// Whether applying must wait for the build. Its view retains all data that is overwritten meanwhile, up to a second copy.
     pub(crate) fn is_short_of_memory(&self) -> bool {
         let data_bytes = || self.machine.key_value_counts()?.memory_bytes;
-        self.build.is_running() && data_bytes().is_some_and(|bytes| memory::is_above(memory::PAUSE_PERCENT, bytes))
+        self.build.is_running()
+            && data_bytes().is_some_and(|bytes| memory::is_above(memory::PAUSE_PERCENT, bytes))
+            && self.store.progress.hang().is_none()
     }
 
     /// Blocks while [`is_short_of_memory`](Snapshots::is_short_of_memory).

@@ -1,7 +1,7 @@
 //! Loads a received snapshot into the state machine.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use d_engine_core::{Error, LogId};
 
@@ -13,22 +13,7 @@ use crate::snapshots::store::Configuration;
 use crate::util::clock::milliseconds;
 
 impl Snapshots {
-    /// Waits until no build is in the way of an installation. Fails if one hangs.
-    pub(crate) fn wait_to_install(&self) -> Result<(), String> {
-        let counts = self.machine.key_value_counts();
-        if self.files.is_installation_blocked(counts) {
-            tracing::info!(node = self.node, "the received snapshot is waiting for one that this node is taking");
-        }
-        while self.files.is_installation_blocked(counts) {
-            if let Some(why) = self.store.progress.hang() {
-                return Err(why);
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        Ok(())
-    }
-
-    /// Loads the received snapshot that is marked for installation into the state machine.
+    /// Loads the received snapshot that is marked for installation into the state machine. The caller excludes flushes.
     pub(crate) fn install(&mut self, at: LogId) -> Result<(), Error> {
         let marked = self.store.marked().filter(|(record, _)| record.at() == at);
         let (record, path) =
@@ -38,7 +23,6 @@ impl Snapshots {
         self.machine.set_cluster(record.metadata.cluster);
         let job = self.files.installation(record.metadata.size, self.machine.key_value_counts());
         self.store.with_room(&job, || {
-            let _no_flush = self.files.exclude_flushes();
             let _loading = is_in_place.then(|| self.store.begin_loading());
             self.runtime.block_on(install_snapshot(&*self.machine, &record.metadata, path))
         })?;

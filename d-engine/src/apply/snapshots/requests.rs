@@ -47,15 +47,9 @@ impl Snapshots {
         self.requests.waiting.push(Request { index, reply });
     }
 
-    /// Drops the requests whose callers have gone, and replies to those that need no further build or wait for a hung one.
+    /// Drops the requests whose callers have gone, and replies to those that need no further build.
     pub(super) fn answer_waiting(&mut self) {
         self.requests.waiting.retain(|request| !request.reply.is_closed());
-        if self.is_building()
-            && let Some(why) = self.store.progress.hang()
-        {
-            self.requests.serve_all();
-            self.requests.reply(&Err(why));
-        }
         // A build in progress may replace the newest snapshot with a local one before the caller has opened it.
         if !self.requests.are_waiting() || self.is_building() {
             return;

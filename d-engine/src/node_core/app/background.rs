@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use super::{App, clocks};
 use crate::node_core::NodeCore;
 use crate::node_core::tasks::{Rounds, running};
+use crate::snapshots::store::progress::Progress;
 use crate::transport::Attempt;
 use crate::util::clock::Clock;
 
@@ -38,7 +39,9 @@ pub(crate) async fn install_app(mut rounds: Rounds) {
         let runs_here = app.summary().filter(|summary| !summary.is_on_leader).map(|summary| summary.version);
         if ran_here.is_none()
             || ran_here == runs_here
-            || async { node.events.snapshot().ok()?.await.ok() }.await.is_some()
+            || async { node.snapshots.progress.wait(node.events.snapshot().ok()?, Progress::hang).await.ok()?.ok() }
+                .await
+                .is_some()
         {
             ran_here = runs_here;
         }

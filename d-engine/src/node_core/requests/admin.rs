@@ -225,7 +225,8 @@ impl NodeCore {
         let until = d_engine_api::half_way_to(deadline);
         while to != self.id()
             && self.view.status().membership.is_voter(to)
-            && let Ok(Some(report)) = tokio::time::timeout_at(deadline, self.fetch_report(to)).await
+            && let Ok(Some(report)) =
+                tokio::time::timeout_at(d_engine_api::half_way_to(deadline), self.fetch_report(to)).await
             && report.status.applied < wanted.min(report.status.persisted)
         {
             if Instant::now() >= until {

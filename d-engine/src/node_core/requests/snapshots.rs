@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::damage::is_disk_full;
 use crate::event_loop::{Kind, Refusal};
 use crate::node_core::NodeCore;
+use crate::snapshots::store::progress::Progress;
 use crate::snapshots::store::room::Job;
 use crate::snapshots::store::{Record, SnapshotStore};
 use crate::transport::Attempt;
@@ -27,7 +28,8 @@ impl NodeCore {
     /// Makes a snapshot of the state and waits until it is durable; gives its last entry.
     pub(crate) async fn snapshot(&self) -> Result<LogId> {
         let _permit = self.serving()?.admit(Kind::Other, 0)?;
-        let reply = self.serving()?.snapshot()?.await;
+        let request = self.serving()?.snapshot()?;
+        let reply = self.snapshots.progress.wait(request, Progress::hang).await.map_err(ClientError::unavailable)?;
         // The rejection's own message describes a failed node, whereas only the snapshot has failed.
         if let Err(Refusal::Rejected(Rejection::Unavailable { why })) = reply {
             return Err(ClientError::unavailable(why));
@@ -93,7 +95,7 @@ impl NodeCore {
         let file_bytes = offered.size;
         let counts = self.call_machine(|machine| machine.key_value_counts()).ok().flatten();
         let files = Arc::clone(&self.state_files);
-        if let Some(why) = self.snapshots.progress.hang().filter(|_| files.is_installation_blocked(counts)) {
+        if let Some(why) = self.snapshots.progress.hang().filter(|_| files.try_to_install(counts).is_none()) {
             return Err(format!("node {} cannot install it: {why}", self.id()));
         }
         let admit = move |store: &SnapshotStore| {

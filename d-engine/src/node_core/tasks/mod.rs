@@ -98,6 +98,7 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
     }
 
     node.spawn(sampling::report_regularly(rounds()));
+    node.spawn(sampling::measure_builds(rounds()));
     node.spawn(sampling::report_stores(rounds(), node.id()));
     if let Some(control) = node.access_control() {
         node.spawn(access::floor::establish(rounds()));

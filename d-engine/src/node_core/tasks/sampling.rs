@@ -37,10 +37,17 @@ pub(super) async fn measure_storage(node: Weak<NodeCore>) {
             // An error means that the runtime is shutting down.
             let _ = spawn_blocking(sample).await;
         }
-        let snapshots = Arc::clone(&node.snapshots);
         drop(node);
-        let _ = spawn_blocking(move || snapshots.measure_build()).await;
         tokio::time::sleep(MEASURE_INTERVAL).await;
+    }
+}
+
+/// Checks whether a snapshot build is writing. A volatile node needs this too.
+pub(super) async fn measure_builds(rounds: Rounds) {
+    while let Some(snapshots) = rounds.after(MEASURE_INTERVAL).await.map(|node| Arc::clone(&node.snapshots)) {
+        if snapshots.progress.is_running() {
+            let _ = spawn_blocking(move || snapshots.measure_build()).await;
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 //! A build makes progress when it begins a step, its directory changes in size, or the node reads what it has written. A build that
 //! hangs is never stopped, because it may yet finish. Only those who wait for it give up.
 
+use std::pin::pin;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -16,13 +17,14 @@ const REPORT_AFTER: Duration = Duration::from_secs(60);
 const HUNG_AFTER: Duration = Duration::from_secs(10 * 60);
 /// A state machine that has recovered from a long silence gets this multiple of it from then on.
 const SILENCE_FACTOR: u32 = 4;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(crate) struct Progress(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// `None` unless the snapshot thread is running.
+    /// `None` unless a build is running.
     step: Option<Step>,
     /// A sum of rounds instead of a difference of times, so that a pause of the whole process does not count.
     silence: Duration,
@@ -30,7 +32,7 @@ struct State {
     bytes: u64,
 }
 
-/// What the snapshot thread is doing.
+/// What a build is doing.
 #[derive(Clone, Copy)]
 pub(crate) enum Step {
     Flushing,
@@ -39,7 +41,7 @@ pub(crate) enum Step {
 }
 
 impl Progress {
-    /// Records progress in `step`, or the end of the thread.
+    /// Records progress in `step`, or its end.
     pub(crate) fn note(&self, step: Option<Step>) {
         let mut state = lock(&self.0);
         state.step = step;
@@ -53,6 +55,23 @@ impl Progress {
         let was_reported = state.silence >= REPORT_AFTER;
         state.silence += time;
         state.describe_after(REPORT_AFTER).filter(|_| !was_reported)
+    }
+
+    /// Waits for `work`, until `objection` gives a reason to stop.
+    pub(crate) async fn wait<T, E>(
+        &self,
+        work: impl Future<Output = T>,
+        mut objection: impl FnMut(&Self) -> Option<E>,
+    ) -> Result<T, E> {
+        let mut work = pin!(work);
+        loop {
+            if let Ok(done) = tokio::time::timeout(POLL_INTERVAL, &mut work).await {
+                return Ok(done);
+            }
+            if let Some(reason) = objection(self) {
+                return Err(reason);
+            }
+        }
     }
 
     pub(crate) fn is_running(&self) -> bool {
@@ -92,12 +111,10 @@ impl State {
 impl SnapshotStore {
     /// Checks whether a running build has written anything. Blocks.
     pub(crate) fn measure_build(&self) {
-        if self.progress.is_running() {
-            let bytes = size_on_disk(&self.dir.join(BUILDING));
-            let mut state = lock(&self.progress.0);
-            if std::mem::replace(&mut state.bytes, bytes) != bytes {
-                state.end_silence();
-            }
+        let bytes = size_on_disk(&self.dir.join(BUILDING));
+        let mut state = lock(&self.progress.0);
+        if std::mem::replace(&mut state.bytes, bytes) != bytes {
+            state.end_silence();
         }
     }
 }
