@@ -548,3 +548,21 @@ async fn a_lone_founder_with_its_own_log_finds_the_members_that_joined_later() {
     assert!(is_set_aside(&cluster.directory(1), "raft"));
     shut_down(nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn automatic_repair_is_advised_only_while_it_is_off() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = dir.path().join("log");
+    let node = |is_on| builder(NodeConfig::for_dir(dir.path()).automatic_repair(is_on)).backend::<Fragile>();
+    let assert_advice = |error: StartupError, is_on| {
+        let said = error.to_string();
+        assert!(said.contains("repair.automatic") != is_on && said.contains("d-engine recover"), "{said}");
+    };
+    shut_down([crate::support::ready(node(false)).await]).await;
+    fs::write(log.join("garbage"), "").unwrap();
+    assert_advice(node(true).start().await.unwrap_err(), true);
+    fs::remove_dir_all(log).unwrap();
+    for is_on in [false, true] {
+        assert_advice(node(is_on).start().await.unwrap_err(), is_on);
+    }
+}
