@@ -55,6 +55,7 @@ mod released_data;
 mod remote_stores;
 mod repair;
 mod replay;
+mod rollbacks;
 mod scrub;
 mod seed_schedules;
 mod seeds;
