@@ -312,7 +312,7 @@ async fn a_delayed_change_does_not_affect_the_next_incarnation_of_its_member() {
     has_the_write(&nodes[2]).await;
 
     let moved = Operation::Move { node: 3, address: three.places.address(3).to_owned() };
-    for delayed in [Operation::Promote { node: 3 }, Operation::Remove { node: 3 }, moved] {
+    for delayed in [Operation::Promote { node: 3 }, Operation::Remove { node: 3 }, moved, three.replace(3, 4)] {
         let refusal = eventually(|| async {
             match nodes[1].operate(delayed.clone().pinned(former)).await.unwrap_err() {
                 refusal @ d_engine::ClientError::Rejected { .. } => Ok(refusal.to_string()),

@@ -15,6 +15,7 @@ use crate::event_loop::Refusal;
 use crate::node_core::NodeCore;
 use crate::node_core::requests::outcome::outcome_of_write;
 use crate::transport::Attempt;
+use crate::view::promotions::Learner;
 
 /// An operation that must wait for another one is retried only if this much time is left.
 const LOOK: Duration = Duration::from_millis(50);
@@ -33,6 +34,13 @@ impl NodeCore {
             return Err(ClientError::malformed(format!("{address:?} is not a valid address; use host:port")));
         }
         let deadline = self.deadline();
+        if let Operation::Promote { node }
+        | Operation::Remove { node }
+        | Operation::Replace { old: node, .. }
+        | Operation::Move { node, .. } = operation
+        {
+            operation = operation.pinned(self.current_incarnation(node, deadline).await.unwrap_or(0));
+        }
         // A leader that was just elected has not heard from every member yet.
         let heard_by = deadline.min(Instant::now() + self.silence_max());
         loop {
@@ -60,6 +68,23 @@ impl NodeCore {
             }
             self.wait_for_leader(deadline).await?;
         }
+    }
+
+    /// The incarnation of a member, as of a confirmed read. It is unknown if that read is slow, because a stalled node must still be
+    /// able to change the membership.
+    async fn current_incarnation(&self, node: NodeId, deadline: Instant) -> Option<u128> {
+        let patience = Duration::from_millis(self.config.raft.election_timeout_min_ms);
+        let until = d_engine_api::half_way_to(deadline).min(Instant::now() + patience);
+        let read = async {
+            self.confirm_read(false).await.ok()?;
+            let applied = self.applied();
+            // The status may be a little older than the state.
+            while self.view.status().commit < applied {
+                tokio::time::sleep(LOOK).await;
+            }
+            self.view.status().membership.member(node).map(|member| member.incarnation)
+        };
+        tokio::time::timeout_at(until, read).await.ok().flatten()
     }
 
     async fn operate_here(&self, operation: &mut Operation, deadline: Instant) -> Result<Attempt<Operated>> {
@@ -98,6 +123,8 @@ impl NodeCore {
                 let replace = Change::Replace { old, node, incarnation, address };
                 if !replace.is_done_in(&status.membership) {
                     check_quorum_without(old, &status, |peer| self.is_active(peer))?;
+                } else if promote && pin.is_some_and(|pin| pin != incarnation) {
+                    self.check_meant_to_vote(Learner { node, incarnation }).await?;
                 }
                 replace
             }
@@ -140,6 +167,16 @@ impl NodeCore {
             done.incarnation = added.unwrap_or(0);
         }
         Ok(attempt)
+    }
+
+    /// Distinguishes the retry of a voter's replacement from a delayed request, whose node has since joined as a permanent learner.
+    async fn check_meant_to_vote(&self, learner: Learner) -> Result<()> {
+        self.confirm_read(false).await?;
+        // In this order, because the record is dropped after the promotion.
+        if self.view.promotions.recorded_at(learner).is_some() || self.view.status().membership.is_voter(learner.node) {
+            return Ok(());
+        }
+        Err(MembershipError::OtherIncarnation { node: learner.node }.into())
     }
 
     /// Refuses to list `node` at the address of another voter than `leaving`. Only one of the two could ever respond.
