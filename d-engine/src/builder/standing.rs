@@ -79,9 +79,9 @@ pub(crate) async fn resolve(setup: &Setup, notice: &RepairNotice) -> Result<Node
             }
         }
     };
-    if config.cluster.learner && join.is_none() && seen.responses.iter().all(|other| other.status().cluster == 0) {
-        let why = "cluster.learner is set, but this node is an empty seed and has found no cluster, and the initial members are \
-            voters. Start the cluster's members first, remove this node from cluster.seeds, or unset cluster.learner";
+    if config.cluster.learner && join.is_none() {
+        let why = "cluster.learner is set, but this node is empty and is the only seed, so it would become a cluster's first voter. \
+            Add the cluster's members to cluster.seeds, or unset cluster.learner";
         return Err(StartupError::Conflict { why: why.to_owned() });
     }
     let id = resolved.node.id;

@@ -410,9 +410,13 @@ async fn a_promoted_learner_can_become_a_seed_but_an_empty_one_founds_nothing() 
         learner.cluster.learner = true;
         builder(learner)
     };
-    let error = learner(&[1, 2]).start().await.unwrap_err().to_string();
+    let error = learner(&[2]).start().await.unwrap_err().to_string();
     assert!(error.contains("unset cluster.learner"), "{error}");
+    let waiting = learner(&[1, 2]).start().await.unwrap();
+    reports(&waiting, "cannot join a cluster").await;
     let voter = ready(builder(config(&places, 1, &[1]).new_cluster())).await;
+    eventually(|| waiting.get("k")).await;
+    shut_down([waiting]).await;
     let joined = ready(learner(&[1])).await;
     eventually(|| joined.put("k", "v")).await;
     let promote = Operation::Promote { node: joined.id() };

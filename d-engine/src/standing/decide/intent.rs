@@ -22,8 +22,10 @@ impl Intent {
         let had_cluster = me.marker.is_some() || me.expected.is_some();
         // The other seeds know this one only by the ID of its entry.
         let is_seed = config.own_seed().is_some_and(|own| own.id() == config.presumed_id() || me.layout.is_alone());
+        // The initial members are voters. A learner that is the only seed has nobody to join, and its start is refused.
+        let may_found = is_seed && (!config.cluster.learner || me.layout.is_alone());
         match (me.layout, &config.cluster.join) {
-            (Layout::Seeds(_), None) if is_seed && !had_cluster => Self::FoundWithSeeds,
+            (Layout::Seeds(_), None) if may_found && !had_cluster => Self::FoundWithSeeds,
             (Layout::Seeds(_), _) => Self::JoinSeeds,
             (_, None) if !had_cluster => Self::FoundWithPeers,
             (_, Some(_)) if !me.is_in_process => Self::JoinAddress,
