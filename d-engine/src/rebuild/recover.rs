@@ -126,6 +126,10 @@ impl Survivor {
         blocking(move || {
             let dir = Self::admit(&dir, false)?;
             let lock = lock(&dir.join(LOG).join("LOCK"), &dir).map_err(opening_failed)?;
+            // A backend would report a lost log like a store that its server lacks.
+            if traces::has_no_files(&dir, LOG) {
+                traces::check(&dir, traces::Log::Empty(None))?;
+            }
             let (scratch, copy) =
                 copy_for_reading(&dir).map_err(RebuildError::storage("copying the data directory"))?;
             let stores = open(&copy).map_err(opening_failed)?;

@@ -79,6 +79,18 @@ async fn a_store_behind_the_purged_log_is_salvaged_without_being_rebuilt() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_lost_log_is_not_blamed_on_the_server() {
+    let server = Server::start().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = start_alone(&server, &dir.path().join("node"), "file").await;
+    node.put("key", "x").await.unwrap();
+    node.shutdown().await.unwrap();
+    fs::remove_dir_all(dir.path().join("node/log")).unwrap();
+    run(&server.url(), dir.path(), "snapshot save --dir node archive").unwrap();
+    assert_schemas(&server, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn after_five_replacements_a_prune_leaves_only_the_stores_that_are_needed() {
     let server = Server::start().unwrap();
     let parent = tempfile::tempdir().unwrap();
