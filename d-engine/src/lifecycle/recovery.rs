@@ -15,8 +15,9 @@ use crate::apply::last_applied::{follow_snapshot, install_snapshot, with_term_fr
 use crate::apply::replay_guard::{ReplayGuard, State};
 use crate::apply::snapshots::Label;
 use crate::damage::{Marker, Stage, ahead, lineage, reached, unless_panic};
-use crate::data_dir::{cluster_id, machine_name, traces};
+use crate::data_dir::{cluster_id, machine_name, restore_marker, traces};
 use crate::error::StartupStep;
+use crate::file_names::READ_ONLY;
 use crate::snapshots::store::check::verify;
 use crate::snapshots::store::{Configuration, Record, SnapshotStore, volatile};
 use crate::util::clock::Clock;
@@ -159,7 +160,7 @@ fn restore(
                 true
             }
             Resume::Discard => false,
-            Resume::Install => install_marked(machine, &record, path, runtime)?,
+            Resume::Install => install_marked(machine, &record, path, dir, runtime)?,
             Resume::Purge => true,
         };
         if is_installed {
@@ -196,11 +197,19 @@ fn restore(
 }
 
 /// Installs the snapshot that is marked; false: the machine refuses the file, and its old state stays.
-fn install_marked(machine: &dyn StateMachine, record: &Record, path: PathBuf, runtime: &Handle) -> Result<bool, Error> {
+fn install_marked(
+    machine: &dyn StateMachine,
+    record: &Record,
+    path: PathBuf,
+    dir: &Path,
+    runtime: &Handle,
+) -> Result<bool, Error> {
     match verify_directory(record, &path)
         .and_then(|()| runtime.block_on(install_snapshot(machine, &record.metadata, path)))
     {
         Ok(()) => Ok(true),
+        // The snapshot has the newest state, which a salvage can install in a temporary store.
+        Err(error @ Error::Unsupported { .. }) if restore_marker::is_set(dir, READ_ONLY) => Err(error),
         Err(error @ (Error::Corrupt { .. } | Error::Invalid { .. } | Error::Unsupported { .. })) => {
             tracing::error!(%error, "failed to install a received snapshot; keeping the previous state");
             Ok(false)
@@ -294,6 +303,7 @@ mod tests {
     use d_engine_mem::MemKvStore;
     use d_engine_raft::Role;
 
+    use crate::remote::overlay::Overlay;
     use crate::util::clock::BootClock;
 
     const CLUSTER: u128 = 7;
@@ -371,6 +381,22 @@ mod tests {
             assert_eq!(start(runtime, dir.path()), (9, AT, false), "{steps_done} steps were done");
             assert_eq!(start(runtime, dir.path()), (9, AT, false), "and again");
         }
+    }
+
+    #[test]
+    fn a_read_only_store_does_not_drop_a_received_snapshot() {
+        let tokio = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        receive(tokio.handle(), dir.path());
+        let snapshots = SnapshotStore::open(&dir.path().join("snapshots"), 1, CLUSTER).unwrap();
+        let install = || {
+            let (record, path) = snapshots.marked().unwrap();
+            let machine = KvStateMachine::new(Overlay::over(None)).unwrap();
+            install_marked(&machine, &record, path, dir.path(), tokio.handle())
+        };
+        assert!(!install().unwrap(), "a running node keeps its previous state");
+        std::fs::write(dir.path().join(READ_ONLY), "a copy").unwrap();
+        assert!(matches!(install(), Err(Error::Unsupported { .. })));
     }
 
     #[test]

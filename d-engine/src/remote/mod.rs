@@ -3,7 +3,7 @@
 //! A copy of a directory names the same stores, so the removal of a directory never proves that they are unused. A store is discarded
 //! only if the command that created it gives it up ([`Created`]), or if no member of its cluster [needs](OwnStores::needed) it.
 
-mod overlay;
+pub(crate) mod overlay;
 mod own;
 
 use std::collections::BTreeSet;

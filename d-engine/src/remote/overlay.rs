@@ -9,7 +9,7 @@ use d_engine_core::{Direction, Error, KeyRange, KvStore, Result, Scrubber, Store
 
 use crate::util::sync::lock;
 
-pub(super) struct Overlay {
+pub(crate) struct Overlay {
     /// `None` if the directory has no store.
     base: Option<Arc<dyn KvStore>>,
     /// A deleted key has no value.
@@ -17,7 +17,7 @@ pub(super) struct Overlay {
 }
 
 impl Overlay {
-    pub(super) fn over(base: Option<Arc<dyn KvStore>>) -> Self {
+    pub(crate) fn over(base: Option<Arc<dyn KvStore>>) -> Self {
         Self { base, changes: Mutex::default() }
     }
 }
