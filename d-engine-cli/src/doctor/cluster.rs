@@ -79,15 +79,18 @@ fn absent(node: &NodeView, evidence: &Evidence) -> Option<Finding> {
                 .advice("remove that obstacle. If a majority is damaged, salvage the member with the most recent data:")
                 .next(RECOVER)
         }
-Ok(report) if report.awaits_storage() => Finding::problem(MEMBERS, format!("{name} cannot start: {}", report.status.failure.as_deref().unwrap_or_default()))
-.expected("every member can open its storage")
-.advice("make its storage available and writable; the node then starts automatically"),
-Ok(report) if evidence.view.cluster == 0 && report.status.waiting_for.is_empty() => {
-Finding::problem(MEMBERS, format!("{name} is not part of a cluster yet: {why}"))
-.expected("the node bootstraps or joins a cluster within seconds of its start")
-.advice("if this lasts, provide what the node is waiting for. To check again:")
-.next("d-engine doctor")
-}
+        Ok(report) if report.awaits_storage() => {
+            let why = report.status.failure.as_deref().unwrap_or_default();
+            Finding::problem(MEMBERS, format!("{name} cannot start: {why}"))
+                .expected("every member can open its storage")
+                .advice("make its storage available and writable; the node then starts automatically")
+        }
+        Ok(report) if evidence.view.cluster == 0 && report.status.waiting_for.is_empty() => {
+            Finding::problem(MEMBERS, format!("{name} is not part of a cluster yet: {why}"))
+                .expected("the node bootstraps or joins a cluster within seconds of its start")
+                .advice("if this lasts, provide what the node is waiting for. To check again:")
+                .next("d-engine doctor")
+        }
         Ok(_) if evidence.view.cluster == 0 => {
             Finding::problem(MEMBERS, format!("{name} is not part of a cluster yet: {why}"))
                 .expected("all initial members can reach each other")

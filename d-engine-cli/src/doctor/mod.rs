@@ -155,8 +155,8 @@ fn report(findings: &[Finding], client: &ClientArguments) -> Result<(), Failure>
     };
     client.output.print_rows(&["VERDICT", "CHECK", "FINDING"], &rows, || {
         // Scripts rely on the three values of the overall verdict.
-let known = findings.iter().map(|finding| finding.verdict).filter(|verdict| *verdict != Verdict::Unknown);
-let worst = known.max().unwrap_or(Verdict::Ok);
+        let known = findings.iter().map(|finding| finding.verdict).filter(|verdict| *verdict != Verdict::Unknown);
+        let worst = known.max().unwrap_or(Verdict::Ok);
         json!({ "verdict": worst, "problems": problems, "warnings": warnings, "unknown": unknown, "findings": findings })
     });
     let mut summary = format!("{}, {}", counted(problems, "problem"), counted(warnings, "warning"));
