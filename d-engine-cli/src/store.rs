@@ -25,6 +25,9 @@ use crate::program::default_engine;
 
 const EXPLAIN_OPTIONS: &str = "d-engine config explain storage.options";
 const HELP: &str = "d-engine help store prune";
+const UNSEEN_USERS: &str = "note: only this cluster's members were asked. --yes also discards the stores that only a copy of a \
+    directory names, unless you pass it with --keep, and the live stores of another cluster with the same ID, such as one \
+    restored from the same archive with the same addresses";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Store {
@@ -32,6 +35,10 @@ pub(crate) enum Store {
     ///
     /// Every member must be running. A member needs its open stores, and those that its data directory names, including the files that
     /// repairs have set aside. If the command is interrupted, run it again.
+    ///
+    /// Stores also count as unused if only a copy of a directory names them, unless you pass it with --keep, or if they belong to another
+    /// cluster with the same ID, even a running one. Restoring one archive twice with the same addresses and cluster name creates such a
+    /// cluster; do not use --yes if it shares the server.
     Prune(Prune),
 }
 
@@ -93,6 +100,7 @@ pub(crate) async fn store(Store::Prune(prune): Store) -> Result<(), Failure> {
             "note: nothing was changed; add --yes to discard {}",
             counted(unused as u64, "unused store")
         ));
+        print_error(UNSEEN_USERS);
     }
     result
 }

@@ -56,9 +56,6 @@ pub(super) async fn open_stopped(
     if let Purpose::Recovery { node } = purpose {
         salvage.node = node;
     }
-    let is_away =
-        |error: &Error| error.is_unavailable() || matches!(error, Error::Backend(it) if !it.is::<StartupError>());
-    let may_be_lost = |error: &Error| is_away(error) || matches!(error, Error::Invalid { .. });
     let opened = match open_or_salvage(dir, engine, options, salvage, purpose).await {
         // An outage, a wrong password and the URL of another database all look like a loss.
         Err(error) if !salvage.allow_lost_store && server_error(engine, &error).is_some_and(may_be_lost) => {
@@ -114,8 +111,8 @@ async fn open_or_salvage(
     let open = program::stores(engine, options);
     // A node that is ahead of its leader applies nothing, so the writes that only it has may still be in its log alone.
     let needs_log = purpose == Purpose::Archive && is_ahead(dir);
+    let is_remote = matches!(store_location(engine), StoreLocation::Remote(_));
     if damage.is_empty() && !dir.join("REPAIR").exists() && !needs_log {
-        let is_remote = matches!(store_location(engine), StoreLocation::Remote(_));
         let opened = match is_remote {
             true => Survivor::open_read_only(dir, open.clone()).await,
             false => Survivor::open(dir, open.clone()).await,
@@ -141,7 +138,33 @@ async fn open_or_salvage(
     }
     // The remedy is meant for a cluster that still has a quorum.
     damage.iter().for_each(|error| print_error(Remedy::strip(&error.to_string())));
+    if is_remote {
+        print_error("note: the salvage creates temporary stores on the server, and discards them at the end");
+    }
+    let explains_refusal = is_remote && purpose == Purpose::Archive && !salvage.allow_lost_store;
+    let open = move |dir: &Path| {
+        // The node's own stores are opened through copies with this marker.
+        let is_new = !dir.join("READ_ONLY").exists();
+        open(dir).map_err(|error| if explains_refusal && is_new { creation_failed(error) } else { error })
+    };
     Survivor::salvage(dir, salvage, open).await
+}
+
+/// Keeps a server's refusal to create a store from being taken for the loss of the node's store.
+fn creation_failed(error: Error) -> Error {
+    if error.is_unavailable() || !may_be_lost(&error) {
+        return error;
+    }
+    let advice = "check that storage.options has credentials with write access";
+    Error::unsupported(format!("cannot create a temporary store: {error}; {advice}"))
+}
+
+fn is_away(error: &Error) -> bool {
+    error.is_unavailable() || matches!(error, Error::Backend(it) if !it.is::<StartupError>())
+}
+
+fn may_be_lost(error: &Error) -> bool {
+    is_away(error) || matches!(error, Error::Invalid { .. })
 }
 
 fn is_ahead(dir: &Path) -> bool {
@@ -217,7 +240,9 @@ fn entries(first: u64, last: u64) -> String {
 pub(super) fn as_json(salvaged: Option<&Salvaged>) -> serde_json::Value {
     salvaged.map_or(serde_json::Value::Null, |salvaged| {
         let lost = salvaged.lost.as_ref().map(|lost| serde_json::json!({ "first": lost.start(), "last": lost.end() }));
-        serde_json::json!({ "committed": salvaged.committed, "last": salvaged.last, "lost": lost,
- "log_lost": salvaged.is_log_lost, "diverged": salvaged.is_diverged, "unverified": salvaged.is_unverified })
+        serde_json::json!({
+            "committed": salvaged.committed, "last": salvaged.last, "lost": lost,
+            "log_lost": salvaged.is_log_lost, "diverged": salvaged.is_diverged, "unverified": salvaged.is_unverified
+        })
     })
 }

@@ -64,6 +64,9 @@ pub(crate) async fn log(command: Log) -> Result<(), Failure> {
                 view.damage.extend(
                     state::damage(&target.dir, &std::env::temp_dir(), &options).or_try("d-engine log check --help")?,
                 );
+                if let Ok(Some(backend)) = d_engine::engine_of(&target.dir) {
+                    check_access(backend, &view.damage, &target.dir)?;
+                }
             }
             print::check(&view, target.output);
             let next = format!("d-engine log inspect {}", target.dir.display());
@@ -92,6 +95,17 @@ pub(crate) async fn damage_in(dir: &Path, options: &BackendOptions) -> Vec<Error
     damage
 }
 
+/// Fails if a server is unreachable or has rejected a request, which says nothing about the data. Any real damage is printed first.
+fn check_access(engine: Engine, errors: &[Error], dir: &Path) -> Result<(), Failure> {
+    let is_remote = matches!(store_location(engine), StoreLocation::Remote(_));
+    let is_refusal =
+        |error: &Error| error.is_unavailable() || matches!(error, Error::Backend(_) | Error::Invalid { .. });
+    let Some(refusal) = errors.iter().find(|error| is_remote && is_refusal(error)) else { return Ok(()) };
+    errors.iter().filter(|error| !is_refusal(error)).for_each(print_error);
+    let why = format!("cannot read a store of {}: {refusal}", dir.display());
+    Err(Failure::new(why).next("d-engine config explain storage.options"))
+}
+
 /// How many places are damaged, and the first of them.
 fn damage(view: &View, dir: &Path) -> Option<String> {
     let first = view.damage.first()?;
@@ -115,6 +129,9 @@ async fn read(target: &Target, checks_state: bool) -> Result<(View, BackendOptio
     let options = target.options.load(backend)?.to_backend_options();
     warn_of_takeover(if checks_state && dir != target.dir { backend } else { engine }, &target.dir)?;
     let view = View::read(engine, &dir, &options).await;
+    if let Ok(view) = &view {
+        check_access(engine, &view.damage, &target.dir)?;
+    }
     // If the store is on a server, a copy names the same store.
     let or_copy = if matches!(store_location(backend), StoreLocation::Directory) { ", or inspect a copy" } else { "" };
     view.map(|view| (view.with_damaged_tail(), options)).map_err(|error| match error {

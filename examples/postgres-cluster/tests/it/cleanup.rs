@@ -43,6 +43,9 @@ async fn reading_a_copy_writes_nothing_and_leaves_the_node_running() {
             run(&reader, dir, arguments).unwrap();
         }
         assert!(run(&reader, dir, "recover --force-new-cluster copy").unwrap_err().contains("confirmation"));
+        let unknown = reader.replace("user=reader", "user=unknown");
+        let refusal = run(&unknown, dir, "log check copy").unwrap_err();
+        assert!(refusal.contains("cannot read a store") && !refusal.contains("is corrupt"), "{refusal}");
         // A log in files is now behind the store, so the copy is salvaged.
         node.put("late", "x").await.unwrap();
         run(&server.url(), dir, "snapshot save --dir copy later").unwrap();
@@ -73,6 +76,11 @@ async fn a_store_behind_the_purged_log_is_salvaged_without_being_rebuilt() {
     run(&server.url(), dir, "recover --force-new-cluster node --yes").unwrap();
     let table = format!("{}.pairs", schema(&dir.join("node/kv")));
     sql(&server, &format!("TRUNCATE {table}"));
+    sql(&server, "CREATE ROLE reader LOGIN IN ROLE pg_read_all_data");
+    let reader = server.url().replace("user=postgres", "user=reader dbname=postgres");
+    let refusal = run(&reader, dir, "snapshot save --dir node archive").unwrap_err();
+    assert!(refusal.contains("creates temporary stores") && refusal.contains("write access"), "{refusal}");
+    assert!(!refusal.contains("--allow-lost-store"), "{refusal}");
     run(&server.url(), dir, "snapshot save --dir node archive").unwrap();
     sql(&server, &format!("DO $$ BEGIN ASSERT NOT EXISTS (TABLE {table}); END $$"));
     assert_schemas(&server, 3);
