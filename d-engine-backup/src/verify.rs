@@ -11,6 +11,7 @@ use futures_util::StreamExt as _;
 
 use crate::name::Object;
 use crate::reading::Reading;
+use crate::writer::random_id;
 use crate::{Backup, BackupError, blocking};
 
 /// The result of [`Backup::verify`].
@@ -59,7 +60,7 @@ impl Backup {
         let dir = tempfile::Builder::new().prefix("d-engine-verify-").tempdir_in(work_dir);
         let dir = dir.map_err(|error| Error::io(format!("creating a directory in {}", work_dir.display()), error))?;
         let reading = Reading::new(self, progress);
-        let mut check = Check { reading, open, dir: dir.path(), verified: Verified::default() };
+        let mut check = Check { reading, open, dir: dir.path(), work_dir, verified: Verified::default() };
         check.verified.objects = stretches.iter().map(|stretch| stretch.objects).sum();
         check.verified.bytes = stretches.iter().map(|stretch| stretch.bytes).sum();
         check.reading.notes().total = check.verified.bytes;
@@ -100,7 +101,10 @@ impl Backup {
 struct Check<'a, F> {
     reading: Reading,
     open: F,
+    /// Holds the downloads, and is removed at the end.
     dir: &'a Path,
+    /// Replays run directly in this directory, so that a later run finds their records of the remote stores that they have left.
+    work_dir: &'a Path,
     verified: Verified,
 }
 
@@ -140,8 +144,8 @@ impl<F: Fn(&Path) -> Result<NodeStores, Error> + Clone + Send + Sync + 'static> 
             let mut is_equal = (replayed.head().digest == archive.head().digest).then_some(true);
             if is_equal.is_none() {
                 let (expected, found);
-                (replayed, expected) = state_digest(replayed, self.open.clone(), self.dir).await?;
-                (archive, found) = state_digest(archive, self.open.clone(), self.dir).await?;
+                (replayed, expected) = state_digest(replayed, self.open.clone(), self.work_dir).await?;
+                (archive, found) = state_digest(archive, self.open.clone(), self.work_dir).await?;
                 is_equal = expected.zip(found).map(|(expected, found)| expected == found);
             }
             drop(replayed);
@@ -156,14 +160,14 @@ impl<F: Fn(&Path) -> Result<NodeStores, Error> + Clone + Send + Sync + 'static> 
                 self.reading.note_damage(&self.reading.bucket.damaged(base, why.to_owned()));
             }
         }
-        let out = self.dir.join("replayed");
+        let out = self.work_dir.join(format!("d-engine-verify-{:016x}.replayed", random_id()));
         self.reading.replay(archive, logs, to, self.open.clone(), &out).await?;
         self.verified.entries += to - base.last;
         let open = move || {
-            let archive = Archive::open(&out)?;
+            let archive = Archive::open(&out);
             // The open file stays readable.
             std::fs::remove_file(&out).map_err(|error| Error::io(format!("removing {}", out.display()), error))?;
-            Ok(archive)
+            Ok(archive?)
         };
         blocking(open).await
     }
