@@ -255,6 +255,7 @@ fn remedy(doing: &str, source: &d_engine_core::Error) -> String {
 fn how_to_add(engine: Engine) -> String {
     let feature = format!("enable the `{engine}` feature of its d-engine dependency");
     match engine {
+        Engine::Other("redb") => feature,
         Engine::Other(_) => "pass the backend to NodeBuilder::backend or Engine::register".to_owned(),
         Engine::Rocksdb => format!("{feature}, which requires a C++ compiler and libclang"),
         _ => feature,

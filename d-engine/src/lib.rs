@@ -83,7 +83,7 @@
 //! | `B` | Requires | Keeps the data |
 //! |---|---|---|
 //! | `file::Files` (default) | Feature `embedded` or `file` | In memory, with a log and checkpoints on disk |
-//! | `d_engine_redb::Redb` | Crate `d-engine-redb` | On disk, in pure Rust |
+//! | `redb::Redb` | Feature `redb` | On disk, in pure Rust |
 //! | `rocksdb::RocksDb` | Feature `rocksdb`, a C++ compiler | On disk |
 //! | `sled::Sled` | Feature `sled` | On disk; rebuilt after a crash |
 //! | `mem::Memory` | Feature `mem` | In memory only |
@@ -105,6 +105,7 @@
 //! | `file` (default) | | `embedded`, `client` |
 //! | `server` (default) | networking between nodes and for clients | `client` |
 //! | `mem`, `rocksdb`, `sled` | the storage engine of that name | `client` |
+//! | `redb` | the storage engine redb, which requires Rust 1.90 | |
 //! | `prometheus` | `metrics::install`, which makes nodes serve `/metrics` | `server` |
 //! | `testing` | `testing::Cluster`, which injects faults, and laws for applications | `app`, `file` |
 //! | `test-suite` | conformance tests for storage adaptors | `client` |
@@ -398,6 +399,9 @@ pub use d_engine_file as file;
 /// Volatile storage in memory.
 #[cfg(feature = "mem")]
 pub use d_engine_mem as mem;
+/// redb storage, for data larger than memory, in pure Rust.
+#[cfg(feature = "redb")]
+pub use d_engine_redb as redb;
 /// RocksDB storage, for data larger than memory. RocksDB is built from source, which requires a C++ compiler and libclang.
 #[cfg(feature = "rocksdb")]
 pub use d_engine_rocksdb as rocksdb;

@@ -8,6 +8,7 @@ const CHOICES: &[(&str, &str)] = &[
     ("d-engine", "embedded"),
     ("d-engine", "embedded,app"),
     ("d-engine", "file"),
+    ("d-engine", "redb"),
     ("d-engine-net", ""),
     ("d-engine-cli", "otel"),
 ];

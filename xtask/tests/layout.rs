@@ -44,7 +44,15 @@ const OPTIONAL: &[(&str, &[&str])] = &[
     ("d-engine-cli", &["d-engine-backup", "d-engine-etcd", "d-engine-redb"]),
     (
         "d-engine",
-        &["d-engine-net", "d-engine-mem", "d-engine-file", "d-engine-rocksdb", "d-engine-sled", "d-engine-test-suite"],
+        &[
+            "d-engine-net",
+            "d-engine-mem",
+            "d-engine-file",
+            "d-engine-redb",
+            "d-engine-rocksdb",
+            "d-engine-sled",
+            "d-engine-test-suite",
+        ],
     ),
 ];
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::str::FromStr;
-use std::sync::Mutex;
+use std::sync::{LazyLock, Mutex};
 
 use d_engine_core::{Backend, BackendOptions};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -12,7 +12,13 @@ use crate::backend::AnyBackend;
 use crate::util::sync::lock;
 
 /// Process-wide, because `FromStr` and `Deserialize` have no context that could carry it.
-static REGISTERED: Mutex<Vec<AnyBackend>> = Mutex::new(Vec::new());
+static REGISTERED: LazyLock<Mutex<Vec<AnyBackend>>> = LazyLock::new(|| {
+    Mutex::new(vec![
+        // It has no variant, because programs compare it with `Other("redb")`.
+        #[cfg(feature = "redb")]
+        AnyBackend::of::<d_engine_redb::Redb>(),
+    ])
+});
 
 /// The name of a [`Backend`], which stores a node's log and data.
 ///
@@ -29,7 +35,7 @@ pub enum Engine {
     Rocksdb,
     /// Stores the data in sled, and the log in files. The data is rebuilt after a crash.
     Sled,
-    /// Any other backend, by its [name](Backend::NAME). See [`Engine::register`].
+    /// Any other backend, by its [name](Backend::NAME). See [`Engine::register`]. The feature `redb` registers `redb`.
     Other(&'static str),
 }
 

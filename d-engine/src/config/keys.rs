@@ -196,7 +196,7 @@ sections! {
         ///
         /// `file` stores both in files and keeps all data in memory as well. `rocksdb` stores the log in files and the data in RocksDB, so
         /// the data can be larger than memory. `mem` loses everything on restart. `sled` works like `rocksdb`, but rebuilds its data after a
-        /// crash. A program can add other engines, as the `d-engine` binary adds `redb`; `serve --help` lists them. The engine of a data
+        /// crash. `redb` is like `rocksdb`, in pure Rust. A program can add other engines; `serve --help` lists them. The engine of a data
         /// directory cannot be changed. If this key is unset, an existing directory keeps its engine and a new one uses `file`,
         /// unless the program has another default.
         engine: Option<Engine> = None, PLAIN.like("rocksdb");
