@@ -94,7 +94,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        lane: [backup, postgres, laws, clients, packages, manual, timed, macos, windows, msrv]
+        lane: [backup, postgres, bucket, laws, clients, packages, manual, timed, macos, windows, msrv]
         include:
           - { lane: soak, steps: soak --skip chaos-large }
           - { lane: soak, steps: --only chaos-large }

@@ -11,8 +11,12 @@ use super::steps::STEPS;
 use crate::{cargo_command, root};
 
 /// Directories whose tests a step runs by other means than `cargo test` in the workspace, and that step.
-const OUTSIDE: [(&str, &str); 3] =
-    [("tests/windows", "windows"), ("templates/adaptor", "standalone"), ("benches/peers", "peers")];
+const OUTSIDE: [(&str, &str); 4] = [
+    ("tests/windows", "windows"),
+    ("templates/adaptor", "standalone"),
+    ("benches/peers", "peers"),
+    ("examples/object-store-cluster", "bucket"),
+];
 
 /// A member of the workspace.
 struct Package {

@@ -30,6 +30,8 @@ pub(super) enum Lane {
     Backup,
     /// The PostgreSQL example, with the laws and server crashes; requires PostgreSQL
     Postgres,
+    /// The object store example, with the laws, kills and outages; requires SeaweedFS
+    Bucket,
     /// Every operating accident and a quarter of the pairs, on each disk backend in turn; requires the tools of `rocksdb`
     Accidents,
     /// Long simulations, chaos, bad traffic, fuzzing and upgrades; requires a C++ compiler, libclang and the git history

@@ -5,7 +5,8 @@
 use std::process::Command;
 
 use super::step::Lane::{
-    Accidents, Backup, Clients, Everyday, Laws, Macos, Manual, Msrv, Packages, Postgres, Rocksdb, Soak, Timed, Windows,
+    Accidents, Backup, Bucket, Clients, Everyday, Laws, Macos, Manual, Msrv, Packages, Postgres, Rocksdb, Soak, Timed,
+    Windows,
 };
 use super::step::Work::{Cargo, Programs, Tests, Xtask};
 use super::step::{Lane, Step, Tool, Work};
@@ -55,6 +56,13 @@ macro_rules! released_backup {
 macro_rules! timed {
     () => {
         " -- --ignored --test-threads=1 performance"
+    };
+}
+
+/// Arguments of cargo that select the object store example, which is a workspace of its own.
+macro_rules! bucket {
+    () => {
+        " --manifest-path=examples/object-store-cluster/Cargo.toml "
     };
 }
 
@@ -489,6 +497,24 @@ pub(super) const STEPS: &[Step] = &[
         .with(POSTGRES),
     step(Postgres, "adaptors", "a third crate uses two adaptors from git and from packages", Xtask("package --adaptors"))
         .with(POSTGRES),
+    step(Bucket, "bucket-format", "the object store example is formatted", Cargo(concat!("fmt", bucket!(), "--check")))
+        .with(RUSTFMT),
+    step(
+        Bucket,
+        "bucket-lints",
+        "clippy finds nothing in it",
+        Cargo(concat!("clippy", bucket!(), "--locked --release --all-targets -- -D warnings")),
+    )
+    .with(CLIPPY),
+    step(
+        Bucket,
+        "bucket",
+        "the laws on SeaweedFS, and a cluster under kills, outages and a rollback",
+        Tests(concat!(bucket!(), "--locked --release")),
+    )
+    .with(SEAWEEDFS),
+    step(Bucket, "timed-bucket", "the timed laws on SeaweedFS", Tests(concat!(bucket!(), "--locked --release", timed!())))
+        .with(SEAWEEDFS),
     // These steps come last, because they replace the binary with one that includes RocksDB.
     step(
         Rocksdb,

@@ -1,0 +1,9 @@
+//! Tests against private SeaweedFS servers.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+mod cluster;
+mod laws;
+mod store;
+#[path = "../support/mod.rs"]
+mod support;

@@ -1,0 +1,116 @@
+//! Three `serve` processes with local snapshots and automatic repair.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::process::Command;
+
+use d_engine::Client;
+use d_engine_harness::processes::{LocalCluster, log_tails};
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+
+use super::eventually;
+use super::seaweed::{Seaweed, settings};
+
+pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_object-store-cluster");
+
+pub(crate) struct Cluster {
+    pub(crate) nodes: LocalCluster,
+    pub(crate) client: Client,
+    pub(crate) runtime: Runtime,
+    pub(crate) dir: TempDir,
+    endpoint: SocketAddr,
+    settings: &'static [&'static str],
+}
+
+impl Cluster {
+    pub(crate) fn new(endpoint: SocketAddr, settings: &'static [&'static str]) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let mut nodes = LocalCluster::new(dir.path(), 3).unwrap();
+        nodes.use_seeds(true);
+        let runtime = Runtime::new().unwrap();
+        let client = runtime.block_on(async { Client::new(nodes.addresses()).unwrap() });
+        let mut cluster = Self { nodes, client, runtime, dir, endpoint, settings };
+        (1..=3).for_each(|id| cluster.start(id));
+        cluster.settle();
+        cluster
+    }
+
+    pub(crate) fn start(&mut self, id: u64) {
+        let mut serve = self.nodes.serve(PROGRAM.as_ref(), id, false);
+        for setting in ["snapshot.checkpoints=true", "repair.automatic=true"].iter().chain(self.settings) {
+            serve.args(["--set", setting]);
+        }
+        serve.envs(self.environment());
+        self.nodes.start(id, serve).unwrap();
+    }
+
+    /// Replaces a member with one whose disk is empty.
+    pub(crate) fn replace(&mut self, id: u64) {
+        self.nodes.wipe(id).unwrap();
+        self.start(id);
+        self.settle();
+    }
+
+    /// Waits until all three are voters, and have applied a new write.
+    pub(crate) fn settle(&mut self) {
+        self.put("settled");
+        let status = |id| self.runtime.block_on(self.client.status_of(self.nodes.address(id))).ok();
+        let commit = (1..=3).filter_map(status).map(|status| status.commit).max().unwrap();
+        eventually("all members have caught up", || {
+            (1..=3).all(|id| status(id).is_some_and(|it| it.applied >= commit && (it.is_leader() || it.is_follower())))
+        });
+        self.nodes.check().unwrap();
+    }
+
+    pub(crate) fn put(&self, key: &'static str) {
+        eventually("a write succeeds", || self.runtime.block_on(self.client.put(key, "x")).is_ok());
+    }
+
+    /// Makes every member flush its store.
+    pub(crate) fn snapshot(&self) {
+        for address in self.nodes.addresses() {
+            eventually("a snapshot is taken", || self.runtime.block_on(self.client.make_snapshot_of(&address)).is_ok());
+        }
+    }
+
+    /// Runs a command of the program, which must succeed.
+    pub(crate) fn run(&self, arguments: &str) {
+        let mut command = Command::new(PROGRAM);
+        command.current_dir(&self.dir).envs(self.environment()).args(arguments.split(' '));
+        let output = command.output().unwrap();
+        let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{arguments}: {said}");
+    }
+
+    pub(crate) fn run_online(&self, arguments: &str) {
+        self.run(&format!("{arguments} --endpoints {}", self.nodes.addresses().join(",")));
+    }
+
+    pub(crate) fn log(&self, id: u64) -> String {
+        std::fs::read_to_string(self.nodes.log(id)).unwrap()
+    }
+
+    pub(crate) fn live_stores(&self) -> BTreeSet<String> {
+        let name = |id| std::fs::read_to_string(self.nodes.data(id).join("kv/PREFIX")).unwrap().trim().to_owned();
+        (1..=3).map(name).collect()
+    }
+
+    fn environment(&self) -> [(String, String); 4] {
+        settings(self.endpoint)
+            .map(|(name, value)| (format!("D_ENGINE__STORAGE__OPTIONS__{}", name.to_uppercase()), value))
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("{}", log_tails(self.dir.path()));
+        }
+    }
+}
+
+/// The stores that have any object, according to the server.
+pub(crate) fn stores_in(server: &Seaweed) -> BTreeSet<String> {
+    server.objects().iter().map(|object| object.location.parts().nth(1).unwrap().as_ref().to_owned()).collect()
+}
