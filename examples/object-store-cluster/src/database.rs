@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_core::{BackendOptions, Error, Result};
-use slatedb::config::DbReaderOptions;
 use slatedb::db_cache::moka::{MokaCache, MokaCacheOptions};
-use slatedb::{CloseReason, Db, DbReader, DbReaderMode, ErrorKind, Settings};
+use slatedb::{CloseReason, Db, DbReader, ErrorKind, Settings};
 
 use crate::client::Client;
 use crate::guard::Guard;
 use crate::health::{Failure, unavailable};
-use crate::maintenance::{self, BLOCK_SIZE, NEVER, TABLE_BYTES};
+use crate::maintenance::{self, BLOCK_SIZE, NEVER, TABLE_BYTES, reader};
 use crate::prefix::Prefix;
 
 /// Dropping this is like a crash: it does not wait for the bucket, and loses the writes since the last flush.
@@ -99,15 +98,7 @@ async fn connect(guard: Arc<Guard>, cache_bytes: u64) -> Result<Access, slatedb:
     let cache = MokaCacheOptions { max_capacity: cache_bytes, ..MokaCacheOptions::default() };
     let cache = Arc::new(MokaCache::new_with_opts(cache));
     if guard.pinned.is_some() {
-        let options = DbReaderOptions {
-            manifest_poll_interval: NEVER,
-            checkpoint_lifetime: 3 * NEVER,
-            skip_wal_replay: true,
-            ..DbReaderOptions::default()
-        };
-        // The default mode would write a checkpoint.
-        let builder = DbReader::builder(path, guard).with_reader_mode(DbReaderMode::FollowLatest);
-        return Ok(Access::ReadOnly(Arc::new(builder.with_options(options).with_db_cache(cache, 0).build().await?)));
+        return Ok(Access::ReadOnly(Arc::new(reader(guard).with_db_cache(cache, 0).build().await?)));
     }
     let settings = Settings {
         // The Raft log is the write-ahead log.

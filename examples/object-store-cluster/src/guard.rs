@@ -52,6 +52,9 @@ impl Guard {
         // Garbage collection deletes a manifest only if there is a later one.
         if self.newest_manifest().await? < Some(seen) {
             self.health.fail(Failure::Other(format!("{}: the bucket has lost committed writes", self.prefix)));
+        } else if self.pinned.is_none() && self.seen.load(SeqCst) == seen {
+            // Another owner has collected it. The next number may be free again too, so a commit could succeed unseen.
+            self.health.fail(Failure::Fenced(self.prefix.to_string()));
         }
         self.check_health()
     }

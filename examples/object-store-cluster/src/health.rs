@@ -17,6 +17,7 @@ struct State {
 pub(crate) enum Failure {
     /// Another handle has taken over the store of this name.
     Fenced(String),
+    Corrupt(String),
     Other(String),
 }
 
@@ -25,6 +26,7 @@ impl Health {
         match &self.0.borrow().failure {
             None => Ok(()),
             Some(Failure::Fenced(name)) => Err(Error::Locked { path: name.clone() }),
+            Some(Failure::Corrupt(place)) => Err(Error::corrupt(place)),
             Some(Failure::Other(why)) => Err(Error::backend(why.clone())),
         }
     }

@@ -1,5 +1,7 @@
 //! What the laws do not cover.
 
+use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use d_engine_core::{Backend as _, BackendOptions, Bytes, Error, KvStore as _, RemoteStores as _, WriteBatch};
@@ -16,6 +18,46 @@ fn commit(store: &BucketStore, value: &str) -> Result<(), Error> {
     let mut batch = WriteBatch::new();
     batch.put("key", value.to_owned());
     store.write(batch).and_then(|()| store.flush())
+}
+
+/// The objects of one kind in the store that `dir` names, oldest first.
+fn objects(bucket: &TempDir, dir: &TempDir, kind: &str) -> Vec<PathBuf> {
+    let store = bucket.path().join(Bucket.name_in(dir.path()).unwrap().unwrap());
+    let mut paths = Vec::from_iter(fs::read_dir(store.join(kind)).unwrap().map(|entry| entry.unwrap().path()));
+    paths.sort();
+    paths
+}
+
+#[test]
+fn a_compaction_that_meets_a_damaged_or_missing_table_fails_the_store() {
+    for is_missing in [false, true] {
+        let [bucket, dir] = [(); 2].map(|()| tempdir().unwrap());
+        let store = BucketStore::open(dir.path(), &in_directory(&bucket)).unwrap();
+        commit(&store, "first").unwrap();
+        let table = objects(&bucket, &dir, "compacted").remove(0);
+        let mut bytes = fs::read(&table).unwrap();
+        bytes[10] ^= 1;
+        if is_missing {
+            fs::remove_file(table).unwrap()
+        } else {
+            fs::write(table, bytes).unwrap()
+        }
+        let error = (0..40).try_for_each(|_| commit(&store, "later")).unwrap_err();
+        assert!(matches!(error, Error::Corrupt { .. }), "{error}");
+    }
+}
+
+#[test]
+fn an_old_owner_stays_fenced_after_a_garbage_collection() {
+    let [bucket, dir, copy] = [(); 3].map(|()| tempdir().unwrap());
+    let old = BucketStore::open(dir.path(), &in_directory(&bucket)).unwrap();
+    commit(&old, "old").unwrap();
+    Bucket.attach(&Bucket.name_in(dir.path()).unwrap().unwrap(), copy.path()).unwrap();
+    let new = BucketStore::open(copy.path(), &in_directory(&bucket)).unwrap();
+    (0..3).for_each(|_| commit(&new, "new").unwrap());
+    objects(&bucket, &dir, "manifest").iter().rev().skip(1).for_each(|path| fs::remove_file(path).unwrap());
+    assert!(matches!(commit(&old, "stale"), Err(Error::Locked { .. })));
+    commit(&new, "newer").unwrap();
 }
 
 #[test]
@@ -74,7 +116,7 @@ fn replaced_and_incomplete_generations_are_deleted() {
     store.flush().unwrap();
     drop(store);
 
-    let name = Bucket.name_in(dir.path()).unwrap().unwrap();
+    let name = object_store::path::Path::from(Bucket.name_in(dir.path()).unwrap().unwrap());
     let objects = object_store::local::LocalFileSystem::new_with_prefix(&bucket).unwrap();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let keys = runtime.block_on(async {
