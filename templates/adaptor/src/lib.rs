@@ -8,10 +8,15 @@ use std::io::{BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+#[cfg(feature = "d-engine")]
+pub use d_engine;
 use d_engine_core::directory::{FileLock, create_durably};
 use d_engine_core::snapshot::{SnapshotHeader, SnapshotReader, SnapshotWriter};
-use d_engine_core::{Backend, BackendOption, BackendOptions, KvStorageEngine, KvStore, StoreMetric};
+use d_engine_core::{Backend, BackendOption, BackendOptions, KvStorageEngine, KvStore};
 use d_engine_core::{Bytes, Direction, Error, KeyRange, Result, WriteBatch, WriteOp};
+use d_engine_core::{StoreLocation, StoreMetric};
+#[cfg(feature = "tokio")]
+pub use tokio;
 
 #[cfg(test)]
 d_engine_test_suite::backend_tests!(MyBackend);
@@ -42,6 +47,10 @@ impl Backend for MyBackend {
 
     fn check_options(options: &BackendOptions) -> Result<()> {
         options.parse::<bool>("metrics").map(drop)
+    }
+
+    fn store_location() -> StoreLocation {
+        StoreLocation::Directory // `Remote` if the data is on a server
     }
 }
 
@@ -93,11 +102,8 @@ fn save(dir: &Path, map: &Map) -> Result<()> {
 fn write(path: &Path, map: &Map) -> Result<()> {
     let file = BufWriter::new(File::create(path)?);
     let mut writer = SnapshotWriter::new(file, SnapshotHeader::default())?;
-    for (key, value) in map {
-        writer.push(key, value)?;
-    }
-    let (file, _) = writer.finish()?;
-    Ok(file.get_ref().sync_all()?)
+    map.iter().try_for_each(|(k, v)| writer.push(k, v))?;
+    Ok(writer.finish()?.0.get_ref().sync_all()?)
 }
 
 impl KvStore for MyStore {
@@ -132,9 +138,7 @@ impl KvStore for MyStore {
     fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<Pair>>) -> Result<()> {
         let new = sorted.collect::<Result<_>>()?;
         let mut map = self.map.lock().unwrap();
-        save(&self.dir, &new)?;
-        *map = new;
-        Ok(())
+        save(&self.dir, &new).map(|()| *map = new)
     }
 
     fn store_metrics(&self) -> Vec<StoreMetric> {

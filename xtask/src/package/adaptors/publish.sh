@@ -26,6 +26,16 @@ for adaptor in my-adaptor my-postgres; do
     rm "$CARGO_TARGET_DIR/package/$adaptor-0.1.0.crate"
 done
 
+# The template's README: a program whose only dependency is the adaptor.
+(
+    cargo new --quiet --vcs none one-dependency
+    cd one-dependency
+    eval "$(block templates/adaptor YOUR_URL | sed "s|YOUR_URL|file://$here/$NAME-my-adaptor.git|")"
+    awk -v RS='```' '/^rust\n/ { print substr($0, 6) }' "$CHECKOUT/templates/adaptor/README.md" >src/main.rs
+    cp "$CHECKOUT/Cargo.lock" .
+    cargo run
+)
+
 new_user() {
     cd "$here"
     cargo new --quiet --vcs none "$1"
