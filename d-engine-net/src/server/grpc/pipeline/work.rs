@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use d_engine_core::command::EncodedPut;
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use prost::Message as _;
 use tonic::Code;
 
@@ -92,32 +93,35 @@ impl Answered {
 }
 
 pub(super) async fn answer(caller: Arc<Caller>, work: Work) -> Done {
-    let request = match work {
-        Work::One(request) => request,
+    // The request ends with this statement, so that the future needs no room for it.
+    let (id, request_len, method, outcome) = match work {
+        Work::One(request) => (request.id, request_len(&request), method_of(&request), perform(&caller, request.op)),
         Work::Puts(puts) => return answer_puts(&caller, puts).await,
         Work::Reads(reads) => return answer_reads(&caller, reads).await,
     };
-    let (request_len, method) = (request_len(&request), method_of(&request));
-    let outcome = match request.op {
-        Some(Op::Propose(request)) => propose(&caller, request).await,
-        Some(Op::Read(request)) => read(&caller, request).await,
-        // Boxed, because these are rare, and every request's future would carry the room for them.
-        Some(Op::Status(request)) => {
-            Box::pin(cluster::status(&caller, request)).await.map(Box::new).map(Outcome::Status)
-        }
-        Some(Op::Operation(request)) => Box::pin(cluster::operate(&caller, request)).await.map(Outcome::Operated),
-        Some(Op::Inspect(request)) => {
-            Box::pin(cluster::inspect(&caller, request)).await.map(|found| Outcome::Inspection(Box::new(found)))
-        }
-        None => {
-            let why = "the node does not support this operation; the client may be newer than the node".to_owned();
-            Err(Reason::Unsupported { why }.into())
-        }
-    };
+    let outcome = outcome.await;
     if let Err(error) = &outcome {
         Trace::current_failed(error);
     }
-    Done::One(Answered::new(request.id, request_len, method, outcome))
+    Done::One(Answered::new(id, request_len, method, outcome))
+}
+
+fn perform(caller: &Arc<Caller>, op: Option<Op>) -> impl Future<Output = Result<Outcome>> {
+    // Boxed, because every request's future would carry the room for them.
+    let rare = match op {
+        Some(Op::Propose(request)) => return propose(caller, request).left_future().left_future(),
+        Some(Op::Read(request)) => return read(caller, request).right_future().left_future(),
+        Some(Op::Status(request)) => cluster::status(caller, request).map_ok(Box::new).map_ok(Outcome::Status).boxed(),
+        Some(Op::Operation(request)) => cluster::operate(caller, request).map_ok(Outcome::Operated).boxed(),
+        Some(Op::Inspect(request)) => {
+            cluster::inspect(caller, request).map_ok(Box::new).map_ok(Outcome::Inspection).boxed()
+        }
+        None => {
+            let why = "the node does not support this operation; the client may be newer than the node".to_owned();
+            std::future::ready(Err(Reason::Unsupported { why }.into())).boxed()
+        }
+    };
+    rare.right_future()
 }
 
 async fn answer_puts(caller: &Caller, puts: Run<Admitted>) -> Done {
