@@ -18,6 +18,8 @@ use crate::threads::spawn;
 
 /// The reads that the disk gets at once. This is not the number of cores, because the threads mostly wait.
 const THREADS: usize = 32;
+/// A thread's whole stack counts towards `ulimit -d` and `ulimit -v`, so there is only one for this much of such a limit.
+const LIMIT_BYTES_PER_THREAD: usize = 256 << 20;
 /// A call that takes less than this, plus the time for each key, has not waited long enough to ask the kernel why.
 const QUICK_CALL: Duration = Duration::from_micros(50);
 const QUICK_KEY: Duration = Duration::from_micros(15);
@@ -39,6 +41,7 @@ struct Pool {
     readers: Vec<(Sender<Job>, JoinHandle<()>)>,
     /// How many more shares may be cached before the caller reads by itself again.
     credit: usize,
+    threads_max: Option<usize>,
 }
 
 impl ColdReads {
@@ -53,7 +56,7 @@ impl ColdReads {
         }
         let has_used_device = self.has_used_device;
         let mut pool = lock(&self.pool);
-        let threads = if pool.credit > 0 { pool.grow(keys.len().min(THREADS)) } else { 0 };
+        let threads = if pool.credit > 0 { pool.grow(keys.len()) } else { 0 };
         if threads == 0 {
             let (values, was_cold) = read(&**store, keys, has_used_device);
             pool.note(was_cold);
@@ -87,6 +90,8 @@ impl ColdReads {
 impl Pool {
     /// Returns the number of threads to use, which is less than `wanted` if the system starts no more.
     fn grow(&mut self, wanted: usize) -> usize {
+        let limit = || threads_within(&std::fs::read_to_string("/proc/self/limits").unwrap_or_default());
+        let wanted = wanted.min(*self.threads_max.get_or_insert_with(limit));
         while self.readers.len() < wanted {
             let (jobs, queue) = channel::<Job>();
             let Ok(thread) = spawn("d-engine-cold", move || queue.into_iter().for_each(|job| job())) else { break };
@@ -107,6 +112,17 @@ impl Drop for Pool {
             // It is idle, because every call waits for its jobs.
             let _ = thread.join();
         }
+    }
+}
+
+/// The number of threads that the limits of the process allow. A single one would overlap nothing.
+fn threads_within(limits: &str) -> usize {
+    let rows =
+        limits.lines().filter_map(|line| line.strip_prefix("Max data size").or(line.strip_prefix("Max address space")));
+    let bytes = rows.filter_map(|row| row.split_whitespace().next()?.parse::<usize>().ok());
+    match bytes.map(|bytes| bytes / LIMIT_BYTES_PER_THREAD).fold(THREADS, usize::min) {
+        1 => 0,
+        threads => threads,
     }
 }
 
@@ -173,6 +189,12 @@ mod tests {
         let keys: Vec<Bytes> = (0..count).map(|number| number.to_string().into()).collect();
         assert!(reads.get_many(&store, &keys).unwrap().into_iter().eq(keys.into_iter().map(Some)));
         Arc::into_inner(store).unwrap().0.into_inner()
+    }
+
+    #[test]
+    fn stacks_take_little_of_a_memory_limit() {
+        let threads = |limit| threads_within(&format!("Max data size   {limit}   unlimited   bytes\n"));
+        assert_eq!(["unlimited", "1073741824", "268435456"].map(threads), [THREADS, 4, 0]);
     }
 
     #[test]
