@@ -237,7 +237,7 @@ impl Salvage {
             return Ok(Log::Unreadable);
         }
         let opened = self.open_copy("log", |name| name == LOG)?;
-        Ok(opened.map_or(Log::Unreadable, |(stores, _)| Log::Store(Box::new(stores), self.runtime.clone())))
+        Ok(opened.map_or(Log::Unreadable, |(stores, _)| Log::Store(stores, self.runtime.clone())))
     }
 
     /// Opens new stores, and loads the stored state into them if all of it is readable and belongs to `cluster`, unless that is 0.
@@ -374,10 +374,11 @@ impl Salvage {
 }
 
 /// The readable part of a log.
+#[allow(clippy::large_enum_variant, reason = "a salvage has only one")]
 enum Log {
     #[cfg(feature = "embedded")]
     Files(d_engine_file::LogRemains),
-    Store(Box<NodeStores>, Handle),
+    Store(NodeStores, Handle),
     Unreadable,
 }
 
