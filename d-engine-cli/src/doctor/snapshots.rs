@@ -26,7 +26,7 @@ fn overdue(node: &Examined, told: &Told) -> Option<Finding> {
     let usual = inspection.settings.snapshot_bytes.max(directory("snapshots").map_or(0, |snapshots| snapshots.used));
     let (found, expected) = if let Some(why) = &inspection.snapshot_failure {
         (
-            format!("the last snapshot on {name} failed: {why}"),
+            format!("the last snapshot on {name} has failed or stalled: {why}"),
             "a successful snapshot each time the log reaches the snapshot threshold".to_owned(),
         )
     } else if since > inspection.settings.snapshot_entries.saturating_mul(2) {

@@ -276,7 +276,12 @@ fn nothing_is_guessed_about_a_node_that_does_not_tell() {
 fn a_log_that_no_snapshot_shortens_is_named() {
     let mut nodes = healthy();
     nodes[0].1.as_mut().unwrap().inspection.snapshot_failure = Some("no space".to_owned());
-    only(&evidence(nodes, &[]), Verdict::Warning, "snapshots", "the last snapshot on node 1 failed: no space");
+    only(
+        &evidence(nodes, &[]),
+        Verdict::Warning,
+        "snapshots",
+        "the last snapshot on node 1 has failed or stalled: no space",
+    );
     let mut nodes = healthy();
     for (report, _) in &mut nodes {
         (report.status.commit, report.status.applied) = (5_000_000, 5_000_000);

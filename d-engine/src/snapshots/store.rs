@@ -58,8 +58,11 @@ pub(crate) struct SnapshotStore {
     /// Of a node whose storage forgets everything: removed at the end.
     is_temporary: bool,
     kept_max: usize,
-    // Poisoning is ignored: the data under both locks is consistent wherever their holders could panic.
+    // Poisoning is ignored: the data under these locks is consistent wherever their holders could panic.
+    /// The apply thread and status requests read this, so it is never held while waiting for the disk.
     shelf: Mutex<Shelf>,
+    /// Held while the directories and the shelf may disagree. It is taken after `receiving`, and before `shelf`.
+    renaming: Mutex<()>,
     /// Beside the shelf, because a chunk is written under this lock.
     receiving: Mutex<Event>,
     place: Place,
@@ -202,6 +205,7 @@ impl SnapshotStore {
             is_temporary,
             kept_max,
             shelf: Mutex::new(shelf),
+            renaming: Mutex::default(),
             receiving: Mutex::default(),
             place,
             budgets: room::Budgets::default(),
@@ -230,18 +234,20 @@ impl SnapshotStore {
     /// Opens the newest snapshot if it is portable. Returns `None` also until a damaged one has been replaced, because a replica that
     /// got an older one would need another right after it.
     pub(crate) fn open_newest(self: &Arc<Self>) -> Result<Option<Opened>> {
+        let renaming = lock(&self.renaming);
         let mut shelf = lock(&self.shelf);
         let portable = shelf.kept.last().filter(|record| record.is_portable() && shelf.damaged.is_empty());
         let Some(record) = portable.cloned() else { return Ok(None) };
         let dir = self.dir_of(record.at());
         if !record.metadata.is_directory {
+            drop(shelf);
             let sequence = self.place.with(&dir, |dir| record.sequence(dir))?;
             return Ok(Some(Opened { record, sequence, _reader: None }));
         }
         let reader = Arc::new(Reader { _store: Arc::clone(self) });
         shelf.readers.retain(|(_, reader)| reader.strong_count() > 0);
         shelf.readers.push((record.at(), Arc::downgrade(&reader)));
-        drop(shelf);
+        drop((shelf, renaming));
         Ok(Some(Opened { sequence: record.sequence(&dir)?, record, _reader: Some(reader) }))
     }
 
@@ -285,9 +291,10 @@ impl SnapshotStore {
     }
 
     /// Names a snapshot. Gives those that are not kept any more; they are removed without the lock, since that may take long.
-    fn keep(&self, shelf: &mut Shelf, dir: &Path, record: Arc<Record>) -> Result<Vec<Arc<Record>>> {
+    fn keep(&self, _renaming: &MutexGuard<'_, ()>, dir: &Path, record: Arc<Record>) -> Result<Vec<Arc<Record>>> {
         let named = self.dir_of(record.at());
-        if shelf.damaged.iter().any(|damaged| damaged.at() == record.at()) {
+        let damaged = lock(&self.shelf).damaged.clone();
+        if damaged.iter().any(|damaged| damaged.at() == record.at()) {
             self.set_aside(record.at());
         }
         // The log may be purged up to this entry, so one of its snapshots must exist at all times.
@@ -302,14 +309,17 @@ impl SnapshotStore {
             return Err(io_error("naming", dir)(error));
         }
         self.place.sync()?;
-        shelf.damaged.drain(..).filter(|other| other.at() != record.at()).for_each(|other| self.set_aside(other.at()));
+        damaged.iter().filter(|other| other.at() != record.at()).for_each(|other| self.set_aside(other.at()));
+        let mut shelf = lock(&self.shelf);
+        shelf.damaged.clear();
         shelf.kept.retain(|other| other.at() != record.at());
         shelf.kept.push(record);
         shelf.kept.sort_by_key(|record| record.at().index);
         // An older local snapshot is no independent copy, and would keep the files alive that compactions have replaced.
         let has_local = shelf.kept.iter().any(|record| !record.is_portable());
         let kept_max = if has_local || self.keeps_no_copy() { 1 } else { self.kept_max.max(1) };
-        let mut old = shelf.take_oldest(shelf.kept.len().saturating_sub(kept_max));
+        let surplus = shelf.kept.len().saturating_sub(kept_max);
+        let mut old = shelf.take_oldest(surplus);
         // A single spare must not keep deleted data on an idle node's disk. An operator who keeps more snapshots wants the old ones.
         if let [spare, newest] = &shelf.kept[..]
             && self.kept_max == 2
@@ -385,8 +395,8 @@ impl SnapshotStore {
             return Err(Error::invalid("another sender has taken over the transfer of this snapshot"));
         };
         let record = Arc::new(current.verify(&self.place)?);
-        let mut shelf = lock(&self.shelf);
-        if shelf.marked.is_some() {
+        let _renaming = lock(&self.renaming);
+        if self.marked().is_some() {
             return Err(Error::invalid("another snapshot is being installed"));
         }
         // Left by a removal that failed; nothing stands for it any more.
@@ -396,7 +406,7 @@ impl SnapshotStore {
             .map_err(io_error("marking", &self.dir))?;
         self.place.sync()?;
         let (receipt, outcome) = oneshot::channel();
-        shelf.marked = Some(Marked::new(Arc::clone(&record), Some(receipt)));
+        lock(&self.shelf).marked = Some(Marked::new(Arc::clone(&record), Some(receipt)));
         Ok((record, outcome))
     }
 
@@ -409,8 +419,8 @@ impl SnapshotStore {
 
     /// Removes a received snapshot. `has_state`: this node holds its state all the same.
     pub(crate) fn discard(&self, at: LogId, has_state: bool) {
-        let mut shelf = lock(&self.shelf);
-        let Some(mut marked) = shelf.marked.take_if(|marked| marked.record.at() == at) else { return };
+        let _renaming = lock(&self.renaming);
+        let Some(mut marked) = lock(&self.shelf).marked.take_if(|marked| marked.record.at() == at) else { return };
         if let Err(error) = self.remove_atomically(INSTALLING) {
             tracing::warn!(%error, "failed to remove a snapshot that is no longer needed");
         }
@@ -453,23 +463,27 @@ impl SnapshotStore {
 
     /// Clears the mark if everything it stands for is done. Returns the snapshot that is still marked.
     fn settle_marked(&self) -> Option<Arc<Record>> {
-        let mut shelf = lock(&self.shelf);
-        if let Some(marked) = shelf.marked.take_if(|marked| marked.is_installed && marked.is_purged) {
-            let record = Arc::clone(&marked.record);
-            match self.keep(&mut shelf, &self.dir.join(INSTALLING), record) {
+        let finished = || {
+            let shelf = lock(&self.shelf);
+            shelf.marked.as_ref().filter(|it| it.is_installed && it.is_purged).map(|it| Arc::clone(&it.record))
+        };
+        // The log's thread calls this after every purge, so the lock is taken only to finish an installation.
+        let renaming = finished().map(|_| lock(&self.renaming));
+        if let Some((renaming, record)) = renaming.zip(finished()) {
+            match self.keep(&renaming, &self.dir.join(INSTALLING), record) {
                 Ok(old) => {
-                    drop(shelf);
+                    lock(&self.shelf).marked = None;
+                    drop(renaming);
                     self.remove_old(old);
                     return None;
                 }
+                // The next start, or the next offer, does it again.
                 Err(error) => {
-                    // The next start, or the next offer, does it again.
-                    tracing::warn!(%error, "failed to clear the installation marker of a snapshot; will retry");
-                    shelf.marked = Some(marked);
+                    tracing::warn!(%error, "failed to clear the installation marker of a snapshot; will retry")
                 }
             }
         }
-        shelf.marked.as_ref().map(|marked| Arc::clone(&marked.record))
+        self.marked().map(|(record, _)| record)
     }
 }
 

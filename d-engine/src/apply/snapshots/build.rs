@@ -295,6 +295,7 @@ impl Worker {
         if let Some(events) = self.events.upgrade() {
             events.report(Input::SnapshotMade { last_included: *at });
         }
+        self.note(Step::Releasing);
         self.files.own_stores.release_checkpoints();
         Ok(())
     }

@@ -101,15 +101,17 @@ impl SnapshotStore {
     /// Names the sealed build, so that the log may be purged up to its last entry.
     pub(crate) fn keep_sealed(&self, record: Record) -> Result<()> {
         let at = record.at();
-        let mut shelf = lock(&self.shelf);
+        let renaming = lock(&self.renaming);
+        let shelf = lock(&self.shelf);
         if shelf.is_being_read(at) && shelf.kept.iter().any(|kept| kept.at() == at) {
             // That snapshot serves the same purpose.
-            drop(shelf);
+            drop((shelf, renaming));
             self.abandon_build();
             return Ok(());
         }
-        let old = self.keep(&mut shelf, &self.dir.join(BUILDING), Arc::new(record))?;
         drop(shelf);
+        let old = self.keep(&renaming, &self.dir.join(BUILDING), Arc::new(record))?;
+        drop(renaming);
         self.remove_old(old);
         // If this fails, the next replacement or start removes it.
         let _ = self.remove_atomically(REPLACED);

@@ -35,8 +35,13 @@ impl SnapshotStore {
     /// Verifies a snapshot. After `Corrupt`, it is no longer among those kept.
     pub(crate) fn check(&self, record: &Arc<Record>, scrubber: &mut dyn Scrubber) -> Result<()> {
         let dir = self.dir_of(record.at());
+        // The files are briefly missing while the snapshot is being replaced.
+        let is_still_kept = || {
+            let _renaming = lock(&self.renaming);
+            self.kept().contains(record)
+        };
         let verified = match self.place.with(&dir, |dir| verify(dir, scrubber)) {
-            Err(Error::Corrupt { .. }) if self.kept().contains(record) => {
+            Err(Error::Corrupt { .. }) if is_still_kept() => {
                 scrubber.pause().and_then(|()| self.place.with(&dir, |dir| verify(dir, scrubber)))
             }
             verified => verified,
@@ -45,6 +50,7 @@ impl SnapshotStore {
             Err(damage @ Error::Corrupt { .. }) => damage,
             verified => return verified.map(drop),
         };
+        let _renaming = lock(&self.renaming);
         let mut shelf = lock(&self.shelf);
         // A snapshot that was replaced meanwhile has lost its files.
         let Some(place) = shelf.kept.iter().position(|kept| Arc::ptr_eq(kept, record)) else { return Ok(()) };
@@ -53,6 +59,7 @@ impl SnapshotStore {
         if place == shelf.kept.len() {
             shelf.damaged.push(record);
         } else {
+            drop(shelf);
             self.set_aside(record.at());
         }
         Err(damage)

@@ -16,7 +16,7 @@ pub(super) struct Place {
     /// The data directory. A temporary store has none.
     data_dir: Option<OpenDirectory>,
     /// `dir`, if it has existed. It is fsynced without a new file descriptor.
-    held: Mutex<Option<OpenDirectory>>,
+    pub(super) held: Mutex<Option<OpenDirectory>>,
 }
 
 impl Place {
@@ -66,7 +66,8 @@ impl Place {
 
     /// Makes the names in the directory durable.
     pub(super) fn sync(&self) -> Result<()> {
-        match lock(&self.held).as_ref().and_then(OpenDirectory::file) {
+        let held = lock(&self.held).clone();
+        match held.as_ref().and_then(OpenDirectory::file) {
             Some(dir) => dir.sync_all().map_err(io_error("syncing", &self.dir)),
             None => sync_dir(&self.dir),
         }

@@ -38,6 +38,7 @@ pub(crate) enum Step {
     Flushing,
     Writing,
     Syncing,
+    Releasing,
 }
 
 impl Progress {
@@ -100,6 +101,7 @@ impl State {
             Step::Flushing => "the state machine to flush",
             Step::Writing => "the state machine to write its state",
             Step::Syncing => "its files to be fsynced and read",
+            Step::Releasing => "the store to release its old checkpoints",
         };
         let seconds = self.silence.as_secs();
         Some(format!(

@@ -60,6 +60,29 @@ fn the_newest_snapshots_are_kept_and_found_again() {
 }
 
 #[test]
+fn applying_and_purging_do_not_wait_for_a_hung_rename() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = SnapshotStore::open(dir.path(), 1, CLUSTER).unwrap();
+    let first = build(&store, LogId::new(1, 1), b"abc");
+    store.begin_build().unwrap();
+    let second = offer(b"abc", LogId::new(1, 2));
+    std::thread::scope(|scope| {
+        let _hung_disk = lock(&store.place.held);
+        scope.spawn(|| store.keep_sealed(second).unwrap());
+        while store.renaming.try_lock().is_ok() {
+            std::thread::yield_now();
+        }
+        // The other thread may not have reached the rename yet.
+        for _ in 0..50 {
+            store.purged(first.at());
+            assert_eq!(store.newest_index(), 1, "a snapshot counts only once its name is durable");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    });
+    assert_eq!(store.newest_index(), 2);
+}
+
+#[test]
 fn an_interrupted_build_or_transfer_leaves_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(dir.path(), 1, CLUSTER).unwrap();
