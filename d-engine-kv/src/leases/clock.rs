@@ -160,12 +160,14 @@ impl LeaseClock {
         let Some(leader) = &mut self.leader else { return Vec::new() };
         let gap_ms = rounded_down(now).saturating_sub(leader.now_ms);
         leader.now_ms += gap_ms;
+        let started_keys = leader.fresh.values().map(|lease| lease.keys.max(1)).sum();
         for (id, lease) in std::mem::take(&mut leader.fresh) {
             leader.start(id, &lease, rounded_up(now).max(leader.now_ms), lease.remaining_ms);
         }
         leader.has_listened = gap_ms > GAP_MAX_MS && !leader.has_listened;
         let is_in_flight = |id| leader.counts.get(&id).is_some_and(|count| count.due_ms > count.end_ms);
-        let keys_max = leader.pace.tick(leader.now_ms, gap_ms, is_in_flight).filter(|_| !leader.has_listened);
+        let keys_max =
+            leader.pace.tick(leader.now_ms, gap_ms, started_keys, is_in_flight).filter(|_| !leader.has_listened);
         let expiry = keys_max.and_then(|keys_max| leader.expire(keys_max, keys_of, may_expire));
         // The checkpoints come first, because some replace those of the expiring leases.
         let mut commands = if leader.takeover.is_none() { leader.checkpoint() } else { Vec::new() };

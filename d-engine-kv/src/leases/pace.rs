@@ -4,11 +4,13 @@
 //! 100 ms but only between entries, so a late tick shows that an entry took long to apply.
 
 /// Bounds on the keys that fill an expiry. A lease counts as at least one key, and is never split.
-const KEYS_MIN: u64 = 1_024;
+const KEYS_MIN: u64 = 128;
 pub(super) const KEYS_MAX: u64 = 16_384;
+/// The size at the start of a burst, to which congestion also reduces it.
+const KEYS_FIRST: u64 = 1_024;
 /// The size grows after a gap between ticks of up to the first time, and shrinks after one above the second.
-const PUNCTUAL_GAP_MS: u64 = 150;
-const LATE_GAP_MS: u64 = 200;
+const PUNCTUAL_GAP_MS: u64 = 120;
+const LATE_GAP_MS: u64 = 150;
 /// An expiry that has not been applied after this time counts as lost.
 pub(super) const RETRY_AFTER_MS: u64 = 1_000;
 
@@ -21,11 +23,18 @@ pub(super) struct Pace {
 
 impl Pace {
     pub(super) const fn new() -> Self {
-        Self { keys: KEYS_MIN, awaited: None }
+        Self { keys: KEYS_FIRST, awaited: None }
     }
 
     /// Returns the number of keys that fill this tick's expiry, or `None` if it must wait. `is_in_flight` is asked about a lease.
-    pub(super) fn tick(&mut self, now_ms: u64, gap_ms: u64, is_in_flight: impl Fn(u64) -> bool) -> Option<u64> {
+    /// `started_keys` counts the keys whose countdown has begun since the last tick.
+    pub(super) fn tick(
+        &mut self,
+        now_ms: u64,
+        gap_ms: u64,
+        started_keys: u64,
+        is_in_flight: impl Fn(u64) -> bool,
+    ) -> Option<u64> {
         if let Some((id, proposed_ms)) = self.awaited {
             let is_in_flight = is_in_flight(id);
             if is_in_flight && now_ms < proposed_ms + RETRY_AFTER_MS {
@@ -34,7 +43,8 @@ impl Pace {
             self.awaited = None;
             // A lost entry may have been larger than the node accepts.
             if is_in_flight || gap_ms > LATE_GAP_MS {
-                self.keys = (self.keys / 2).max(KEYS_MIN);
+                // Other writes may have delayed the tick, and must not create leases faster than they expire.
+                self.keys = (self.keys / 2).max(started_keys.saturating_mul(2).clamp(KEYS_MIN, KEYS_FIRST));
             } else if gap_ms <= PUNCTUAL_GAP_MS {
                 self.keys = (self.keys * 3 / 2).min(KEYS_MAX);
             }
@@ -44,14 +54,16 @@ impl Pace {
 
     /// A store with a write buffer applies an expiry quickly, and makes later writes wait for it.
     pub(super) fn note_congestion(&mut self) {
-        self.keys = KEYS_MIN;
+        self.keys = self.keys.min(KEYS_FIRST);
     }
 
     /// Records this tick's expiry by its size and its last lease.
     pub(super) fn proposed(&mut self, now_ms: u64, keys: u64, last: Option<u64>) {
         self.awaited = last.filter(|_| keys >= self.keys).map(|id| (id, now_ms));
-        // The next burst starts small again, because its keys may cost more.
-        self.keys = keys.saturating_mul(2).clamp(KEYS_MIN, self.keys);
+        if self.awaited.is_none() {
+            // The next burst starts afresh, because its keys may cost more or less.
+            self.keys = keys.saturating_mul(2).min(self.keys).max(KEYS_FIRST);
+        }
     }
 }
 
@@ -66,11 +78,22 @@ mod tests {
             if is_congested {
                 pace.note_congestion();
             }
-            let keys = pace.tick(0, 100, |_| false).unwrap();
+            let keys = pace.tick(0, 100, 0, |_| false).unwrap();
             pace.proposed(0, keys, Some(1));
             keys
         };
         assert_eq!([false; 10].map(&mut expire)[9], KEYS_MAX);
-        assert!([true; 10].map(&mut expire).iter().all(|keys| *keys < 2 * KEYS_MIN));
+        assert!([true; 10].map(&mut expire).iter().all(|keys| *keys < 2 * KEYS_FIRST));
+    }
+
+    #[test]
+    fn a_slow_store_gets_small_expiries_unless_new_leases_would_outpace_them() {
+        let mut pace = Pace::new();
+        let expire = |started_keys| {
+            let keys = pace.tick(0, 400, started_keys, |_| false).unwrap();
+            pace.proposed(0, keys, Some(1));
+            keys
+        };
+        assert_eq!([0, 0, 0, 0, 0, 300, 5_000].map(expire), [1_024, 512, 256, 128, 128, 600, 1_024]);
     }
 }
