@@ -51,8 +51,10 @@ enum Part {
     Watches,
     /// The same delays after a leader change with many leases; the growth of the idle log
     Leases,
-    /// The same delays during exports, backups, a consistency check, mass expiry and compaction
+    /// The same delays during exports, backups and a consistency check
     Jobs,
+    /// The same delays during mass expiry and compaction
+    Removals,
 }
 
 #[derive(Debug, Args)]
@@ -66,7 +68,7 @@ pub(crate) struct Growth {
     #[arg(long, value_delimiter = ',', default_values_t = [100_000, 1_000_000], value_parser = clap::value_parser!(u64).range(1_000..))]
     keys: Vec<u64>,
     /// Measures only these parts
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Nodes, Part::Store, Part::Requests, Part::Watches, Part::Leases, Part::Jobs])]
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Nodes, Part::Store, Part::Requests, Part::Watches, Part::Leases, Part::Jobs, Part::Removals])]
     only: Vec<Part>,
     /// Keys of the smaller store
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
@@ -74,10 +76,10 @@ pub(crate) struct Growth {
     /// Seconds of each round of the parts nodes and store
     #[arg(long, default_value_t = 3.0, value_parser = crate::seconds)]
     seconds: f64,
-    /// Storage engines of the parts watches, leases and jobs
+    /// Storage engines of the parts watches, leases, jobs and removals
     #[arg(long, value_delimiter = ',', default_value = "file")]
     engines: Vec<String>,
-    /// Past changes in the part watches, and keys with a TTL in the parts leases and jobs
+    /// Past changes in the part watches, and keys with a TTL in the parts leases, jobs and removals
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1_000..))]
     bulk: u32,
     /// Seconds for which the part leases measures after the leader change, and again while the cluster is idle
@@ -105,6 +107,7 @@ impl Growth {
                     self.on_each_engine(async |cluster| cluster.leases(time).await).await?;
                 }
                 Part::Jobs => self.on_each_engine(Cluster::jobs).await?,
+                Part::Removals => self.on_each_engine(Cluster::removals).await?,
             }
         }
         Ok(())

@@ -69,9 +69,7 @@ impl Cluster {
     }
 
     pub(super) async fn jobs(&self) -> Result<()> {
-        let started = Instant::now();
         self.fill(|| 24 * HOUR).await?;
-        let fill_time = started.elapsed();
         self.settle().await?;
         let nothing = async {
             sleep(Duration::from_secs(3)).await;
@@ -82,7 +80,14 @@ impl Cluster {
         let archive = self.dir.join("archive");
         self.measure("backup", self.run(&["snapshot", "save", &archive.to_string_lossy()])).await?;
         self.measure("consistency check", self.run(&["verify"])).await?;
-        self.etcd_jobs().await?;
+        self.etcd_jobs().await
+    }
+
+    pub(super) async fn removals(&self) -> Result<()> {
+        let started = Instant::now();
+        self.fill(|| 24 * HOUR).await?;
+        let fill_time = started.elapsed();
+        self.settle().await?;
         // Replacing a lease costs more than creating one.
         self.expire(Instant::now() + 2 * fill_time + Duration::from_secs(5)).await?;
         let compact = async {
