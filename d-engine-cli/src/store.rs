@@ -1,16 +1,17 @@
-//! `store prune`: discards the stores on a server that no member of their cluster needs.
+//! `store prune`: lists the stores on a server, and discards those that the operator names and no member needs.
 //!
 //! A store records its cluster only once a member uses it, and that member's directory names it from its creation. So if a store records
-//! this cluster, and no member names it *afterwards*, it has been given up.
+//! this cluster's ID, that ID is random, and no member names the store *afterwards*, the cluster has given it up. A copy of a directory or
+//! a detached volume may still name it, which only the operator can know. So no flag discards whatever happens to be unused.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use d_engine::Remote;
 use d_engine::cluster::NeededStores;
 use d_engine::config::Engine;
+use d_engine::{Remote, is_founded_cluster};
 use d_engine_net::Client;
 use serde_json::json;
 
@@ -25,34 +26,27 @@ use crate::program::default_engine;
 
 const EXPLAIN_OPTIONS: &str = "d-engine config explain storage.options";
 const HELP: &str = "d-engine help store prune";
-const UNSEEN_USERS: &str = "note: only this cluster's members were asked. --yes also discards the stores that only a copy of a \
-    directory names, unless you pass it with --keep, and the live stores of another cluster with the same ID, such as one \
-    restored from the same archive with the same addresses";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Store {
-    /// Lists the stores on a server, and with --yes discards those of this cluster that no member needs
+    /// Lists the stores on a server, and discards those that you name, unless a member needs them
     ///
     /// Every member must be running. A member needs its open stores, and those that its data directory names, including the files that
     /// repairs have set aside. If the command is interrupted, run it again.
-    ///
-    /// Stores also count as unused if only a copy of a directory names them, unless you pass it with --keep, or if they belong to another
-    /// cluster with the same ID, even a running one. Restoring one archive twice with the same addresses and cluster name creates such a
-    /// cluster; do not use --yes if it shares the server.
     Prune(Prune),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Prune {
-    /// Discards the unused stores; this cannot be undone
-    #[arg(long)]
-    yes: bool,
+    /// Discards these stores, which must be listed as unused; this cannot be undone
+    #[arg(long, value_name = "STORE", num_args = 1..)]
+    discard: Vec<String>,
+    /// Lets --discard name foreign and unknown stores too. Make sure that no other cluster uses them
+    #[arg(long, requires = "discard")]
+    force: bool,
     /// Keeps the stores that this directory names, such as that of a former member; can be repeated
     #[arg(long, value_name = "DIR")]
     keep: Vec<PathBuf>,
-    /// Counts this store as unused although it records another cluster or none. Make sure that no other cluster uses it; can be repeated
-    #[arg(long, value_name = "STORE")]
-    also: Vec<String>,
     /// Storage engine of the stores; by default, that of a new data directory
     #[arg(long, value_parser = engine())]
     engine: Option<Engine>,
@@ -77,8 +71,9 @@ type Verdicts = BTreeMap<String, Verdict>;
 pub(crate) async fn store(Store::Prune(prune): Store) -> Result<(), Failure> {
     let remote = prune.remote()?;
     let mut verdicts = prune.judge(&remote).await?;
+    prune.check_named(&verdicts)?;
     let mut result = Ok(());
-    for (name, verdict) in verdicts.iter_mut().filter(|(_, verdict)| prune.yes && **verdict == Verdict::Unused) {
+    for (name, verdict) in verdicts.iter_mut().filter(|(name, _)| prune.discard.contains(name)) {
         match remote.discard(name) {
             Ok(()) => *verdict = Verdict::Discarded,
             Err(error) => {
@@ -94,13 +89,14 @@ pub(crate) async fn store(Store::Prune(prune): Store) -> Result<(), Failure> {
         let stores = rows.iter().map(|row| json!({ "name": row[0], "state": row[1], "reason": row[2] }));
         json!({ "stores": Vec::from_iter(stores) })
     });
-    let unused = verdicts.values().filter(|verdict| **verdict == Verdict::Unused).count();
-    if !prune.yes && unused > 0 {
+    verdicts.retain(|_, verdict| *verdict == Verdict::Unused);
+    if !verdicts.is_empty() {
         print_error(format_args!(
-            "note: nothing was changed; add --yes to discard {}",
-            counted(unused as u64, "unused store")
+            "note: found {}. A former member's directory cannot be opened without its stores, so pass each directory \
+             that you still want with --keep. To discard the unused stores, add:\n  --discard {}",
+            counted(verdicts.len() as u64, "unused store"),
+            Vec::from_iter(verdicts.into_keys()).join(" ")
         ));
-        print_error(UNSEEN_USERS);
     }
     result
 }
@@ -123,7 +119,7 @@ impl Prune {
         for name in names {
             let verdict = match needed.get(&name) {
                 Some(verdict) => verdict.clone(),
-                None if half_discarded.contains(&name) || self.also.contains(&name) => Verdict::Unused,
+                None if half_discarded.contains(&name) => Verdict::Unused,
                 None => by_contents(remote, &name, cluster)?,
             };
             verdicts.insert(name, verdict);
@@ -137,16 +133,27 @@ impl Prune {
         }
         needed.retain(|name, _| verdicts.contains_key(name));
         verdicts.append(&mut needed);
-        for name in &self.also {
-            match verdicts.get(name) {
-                Some(Verdict::Needed { by }) => {
-                    return Err(Failure::usage(format!("{by} needs the store {name}. Nothing was changed")).next(HELP));
-                }
-                Some(_) => {}
-                None => print_error(format_args!("note: the server has no store {name}")),
-            }
-        }
         Ok(verdicts)
+    }
+
+    /// Fails unless every named store may be discarded.
+    fn check_named(&self, verdicts: &Verdicts) -> Result<(), Failure> {
+        for name in &self.discard {
+            let why = match verdicts.get(name) {
+                Some(Verdict::Needed { by }) => format!("{by} needs the store {name}"),
+                Some(doubt @ (Verdict::Foreign { .. } | Verdict::Unknown { .. })) if !self.force => {
+                    format!("the store {name} may be in use: {doubt}. If you know that it is not, add --force")
+                }
+                Some(_) => continue,
+                // An interrupted run may have discarded it.
+                None => {
+                    print_error(format_args!("note: the server has no store {name}"));
+                    continue;
+                }
+            };
+            return Err(Failure::usage(format!("{why}. Nothing was changed")).next(HELP));
+        }
+        Ok(())
     }
 
     /// Returns the cluster, and the stores that its members and the kept directories need.
@@ -194,8 +201,11 @@ fn by_contents(remote: &Remote, name: &str, own: u128) -> Result<Verdict, Failur
     let dir = temporary.path().join("data");
     std::fs::create_dir(&dir).map_err(failed)?;
     Ok(match remote.cluster_of(name, &dir) {
-        Ok(Some(cluster)) if cluster == own => Verdict::Unused,
-        Ok(Some(cluster)) => Verdict::Foreign { cluster },
+        Ok(Some(cluster)) if cluster != own => Verdict::Foreign { cluster },
+        Ok(Some(_)) if is_founded_cluster(own) => Verdict::Unused,
+        Ok(Some(_)) => Verdict::Unknown {
+            why: "no member names it, but clusters that were restored from the same archive can share an ID".to_owned(),
+        },
         Ok(None) => Verdict::Unknown { why: "it has no readable cluster ID".to_owned() },
         Err(d_engine::Error::Locked { .. }) => Verdict::Unknown { why: "another process is writing to it".to_owned() },
         Err(error) if error.is_unavailable() => return Err(Failure::new(error).next(EXPLAIN_OPTIONS)),

@@ -384,7 +384,7 @@ pub use shortcuts::{check_start, open};
 pub use backend::{AnyBackend, Storage as AnyStorage};
 // For the binary, which discards unused stores.
 #[doc(hidden)]
-pub use remote::Remote;
+pub use {data_dir::cluster_id::is_founded as is_founded_cluster, remote::Remote};
 // For the binary, which retries a start whose repair must wait.
 #[doc(hidden)]
 #[cfg(feature = "server")]

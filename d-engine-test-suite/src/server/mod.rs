@@ -82,7 +82,7 @@ macro_rules! server_laws {
                 "an archive is read in many calls, and must not mix the states of different moments";
             /// Stores are named, listed and attached consistently, and a discarded one is gone while the others are intact.
             a_discard_removes_only_its_store = discards::exact,
-                "`store prune` discards the listed stores that no directory names, while other nodes use the server";
+                "`store prune` discards the stores that an operator names, while other nodes use the server";
             /// A discard that loses its connection leaves the store complete, gone or listed as half discarded, and can be repeated.
             an_interrupted_discard_can_be_finished = discards::interrupted,
                 "a part of a store must never be taken for its data, and must not stay on the server for ever";

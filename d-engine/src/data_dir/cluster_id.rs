@@ -26,8 +26,13 @@ pub(crate) fn founded(random: u128, now_ms: u64) -> u128 {
 
 /// Returns whether `ours` was founded by empty nodes, and `theirs` is older or has no time.
 pub(crate) fn is_founded_after(ours: u128, theirs: u128) -> bool {
-    let time = |id: u128| (sealed(id) == id).then_some(id & TIME);
+    let time = |id: u128| is_founded(id).then_some(id & TIME);
     theirs != 0 && time(ours) > time(theirs)
+}
+
+/// Returns whether empty nodes have founded the cluster. Its ID is then random, whereas two restores of one archive can derive the same ID.
+pub fn is_founded(id: u128) -> bool {
+    sealed(id) == id
 }
 
 fn sealed(id: u128) -> u128 {

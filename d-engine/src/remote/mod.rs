@@ -1,7 +1,7 @@
 //! Stores on a server: which ones a directory names, whose they are, and how they are discarded.
 //!
 //! A copy of a directory names the same stores, so the removal of a directory never proves that they are unused. A store is discarded
-//! only if the command that created it gives it up ([`Created`]), or if no member of its cluster [needs](OwnStores::needed) it.
+//! only if the command that created it gives it up ([`Created`]), or if an operator names it and no member [needs](OwnStores::needed) it.
 
 pub(crate) mod overlay;
 mod own;

@@ -482,13 +482,11 @@ pub(super) const STEPS: &[Step] = &[
             Postgres,
             "postgres-accidents",
             "reading copies and pruning stores harms no member on PostgreSQL",
-            // Programs run in `target/verify/run`. A repair would replace the member whose volume is missing, and after a prune,
-            // that volume needs an operator (docs/storage.md).
+            // Programs run in `target/verify/run`.
             Programs(&[
-                "examples/with_postgres ../../debug/chaos --json --program=../../debug/postgres-cluster --repair=on \
-                 --accidents=housekeeping@leader,housekeeping@leader+emptied@follower",
-                "examples/with_postgres ../../debug/chaos --json --program=../../debug/postgres-cluster --repair=off \
-                 --accidents=housekeeping@leader+missing-volume@follower",
+                "examples/with_postgres ../../debug/chaos --json --program=../../debug/postgres-cluster \
+                 --accidents=housekeeping@leader,housekeeping@leader+emptied@follower,\
+                 housekeeping@leader+missing-volume@follower",
             ]),
         )
     }

@@ -65,7 +65,7 @@ fn main() {
         println!("replacing member {id}: {:.0?}, {} requests", replacing.elapsed(), proxy::take_count());
     }
     report_space(&cluster, &server);
-    cluster.run_online("store prune --yes");
+    cluster.prune();
     assert_eq!(stores_in(&server), cluster.live_stores());
     eventually("the snapshots for new members are deleted", || {
         (1..=3).all(|id| size_mib(&cluster.nodes.data(id).join("snapshots")) < 1.0)

@@ -101,7 +101,7 @@ fn only_live_stores_remain_after_five_replaced_members_and_a_clean_up() {
         cluster.replace(id);
     }
     assert_eq!(stores_in(&server).len(), 8);
-    cluster.run_online("store prune --yes");
+    cluster.prune();
     assert_eq!(stores_in(&server), cluster.live_stores());
     cluster.settle();
     cluster.snapshot();

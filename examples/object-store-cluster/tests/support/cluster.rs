@@ -74,17 +74,25 @@ impl Cluster {
         }
     }
 
-    /// Runs a command of the program, which must succeed.
-    pub(crate) fn run(&self, arguments: &str) {
+    /// Runs a command of the program, which must succeed, and returns what it has printed.
+    pub(crate) fn run(&self, arguments: &str) -> String {
         let mut command = Command::new(PROGRAM);
         command.current_dir(&self.dir).envs(self.environment()).args(arguments.split(' '));
         let output = command.output().unwrap();
         let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{arguments}: {said}");
+        said.into_owned()
     }
 
-    pub(crate) fn run_online(&self, arguments: &str) {
-        self.run(&format!("{arguments} --endpoints {}", self.nodes.addresses().join(",")));
+    pub(crate) fn run_online(&self, arguments: &str) -> String {
+        self.run(&format!("{arguments} --endpoints {}", self.nodes.addresses().join(",")))
+    }
+
+    /// Lists the stores, and repeats the command with the flag that it recommends.
+    pub(crate) fn prune(&self) {
+        let listing = self.run_online("store prune");
+        let flag = listing.lines().map(str::trim).find(|line| line.starts_with("--discard"));
+        self.run_online(&format!("store prune {}", flag.unwrap_or_else(|| panic!("nothing is unused: {listing}"))));
     }
 
     pub(crate) fn log(&self, id: u64) -> String {

@@ -7,7 +7,8 @@ pub(crate) mod seaweed;
 
 use std::time::{Duration, Instant};
 
-const HANG_GUARD: Duration = Duration::from_secs(300);
+/// The benchmark waits for whole states to be copied.
+const HANG_GUARD: Duration = Duration::from_secs(900);
 
 #[track_caller]
 pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {

@@ -128,35 +128,72 @@ async fn after_five_replacements_a_prune_leaves_only_the_stores_that_are_needed(
         if is_lost {
             cluster.wipe(id).unwrap();
         } else {
-            assert!(prune(" --yes").unwrap_err().contains("which stores node 2 needs"));
+            assert!(prune("").unwrap_err().contains("which stores node 2 needs"));
             let log = schema(&cluster.data(id).join("log"));
             sql(&server, &format!("UPDATE {log}.pairs SET value = 'damaged' WHERE key = 'hard state'"));
         }
         start(&mut cluster, id);
         until_healthy(&client, dir).await;
     }
-    assert_eq!(prune("").unwrap().matches("\tunused\t").count(), 8);
+    let listed = |state: &str, flags: &str| stores_in(&prune(flags).unwrap(), state).join(" ");
+    let unused = listed("unused", "");
+    assert_eq!(unused.split(' ').count(), 8);
     let live = schema(&cluster.data(3).join("kv"));
     // An open store is needed even if its name is lost.
     fs::remove_file(cluster.data(3).join("kv/SCHEMA")).unwrap();
-    assert!(prune(&format!(" --yes --also {live}")).unwrap_err().contains("node 3 needs"));
-    assert!(prune(" --yes --keep missing").unwrap_err().contains("missing"));
+    assert!(prune(&format!(" --force --discard {unused} {live}")).unwrap_err().contains("node 3 needs"));
+    assert!(prune(" --keep missing").unwrap_err().contains("missing"));
+    assert!(prune(&format!(" --keep copy --discard {unused}")).unwrap_err().contains("copy needs"));
+    assert!(prune(&format!(" --discard {}", listed("foreign", ""))).unwrap_err().contains("--force"));
     assert_schemas(&server, 18);
 
-    prune(" --yes --keep copy").unwrap();
+    // The copy's stores stay although they are unused, because they are not named.
+    prune(&format!(" --discard {}", listed("unused", " --keep copy"))).unwrap();
     assert_schemas(&server, 12);
     run(&server.url(), dir, "log check copy").unwrap();
 
     fs::remove_dir_all(cluster.data(2).join("damaged")).unwrap();
-    let listing = prune(" --yes").unwrap();
+    prune(&format!(" --discard {}", listed("unused", ""))).unwrap();
     assert_schemas(&server, 9);
     // The damaged log no longer shows whose it is.
-    let (unreadable, _) = listing.lines().find_map(|line| line.split_once("\tunknown\t")).unwrap();
-    prune(&format!(" --yes --also {unreadable}")).unwrap();
+    prune(&format!(" --force --discard {}", listed("unknown", ""))).unwrap();
     assert_schemas(&server, 8);
     stranger.put("key", "y").await.unwrap();
     write_through(&client, "key", "y").await.unwrap();
     run(&server.url(), dir, &format!("verify --endpoints {endpoints}")).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_stores_of_a_second_restore_with_the_same_cluster_id_are_not_unused() {
+    let server = Server::start().unwrap();
+    let parent = tempfile::tempdir().unwrap();
+    let dir = parent.path();
+    let run = |arguments: &str| run(&server.url(), dir, arguments);
+    let node = start_alone(&server, &dir.join("source"), "postgres").await;
+    node.put("key", "x").await.unwrap();
+    node.shutdown().await.unwrap();
+    run("snapshot save --dir source archive").unwrap();
+
+    let mut cluster = LocalCluster::new(dir, 1).unwrap();
+    let address = cluster.address(1).to_owned();
+    for data in [cluster.data(1), dir.join("twin")] {
+        run(&format!("snapshot restore archive --dir {} --node-id 1 --members 1={address}", data.display())).unwrap();
+    }
+    let mut serve = cluster.serve(PROGRAM.as_ref(), 1, false);
+    serve.env(URL, server.url());
+    cluster.start(1, serve).unwrap();
+    write_through(&Client::new([address.clone()]).unwrap(), "key", "y").await.unwrap();
+
+    let prune = format!("store prune -o plain --timeout 20 --endpoints {address}");
+    let listing = run(&prune).unwrap();
+    assert_eq!(["needed", "foreign", "unknown"].map(|state| stores_in(&listing, state).len()), [2; 3], "{listing}");
+    let refusal = run(&format!("{prune} --discard {}", schema(&dir.join("twin/kv")))).unwrap_err();
+    assert!(refusal.contains("same archive"), "{refusal}");
+    assert_schemas(&server, 6);
+}
+
+fn stores_in<'a>(listing: &'a str, state: &str) -> Vec<&'a str> {
+    listing.lines().filter_map(|line| Some(line.split_once(&format!("\t{state}\t"))?.0)).collect()
 }
 
 /// Waits until each of three voters runs on its registered directory, and has applied a write.

@@ -188,6 +188,9 @@ fn condition(site: &Site) -> (Outcome, String) {
 /// Fails unless `status` and `doctor` both fail, and name a cause and a command.
 fn diagnose(site: &Site) -> Result<(), (&'static str, String)> {
     let names_cause = |text: &str| CAUSES.iter().any(|cause| text.contains(cause));
+    // A program that extends the command line recommends commands under its own name.
+    let program = site.rig.program.file_name().unwrap_or_default().to_string_lossy();
+    let names_command = |text: &str| ["d-engine", &program].iter().any(|name| text.contains(&format!("{name} ")));
     // Nobody can ask a node that has exited, so its own last words must name the cause.
     let exited = site.members.iter().filter(|node| site.status(**node).is_none());
     let has_explained = exited.filter_map(|node| site.machines[node].last_error()).any(|error| names_cause(&error));
@@ -204,7 +207,7 @@ fn diagnose(site: &Site) -> Result<(), (&'static str, String)> {
             continue;
         } else if is_success {
             return Err((succeeds, last_line));
-        } else if !(names_cause(&said) || has_explained) || !said.contains("d-engine ") {
+        } else if !(names_cause(&said) || has_explained) || !names_command(&said) {
             return Err((is_vague, last_line));
         }
     }

@@ -2,8 +2,8 @@
 //!
 //! If the stores are on a server, a copy names those of a running member.
 
-use std::io;
 use std::process::{Command, Stdio};
+use std::{fs, io};
 
 use d_engine_core::directory::copy_dir;
 
@@ -37,11 +37,29 @@ pub(super) fn read_copies(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
     Ok(())
 }
 
+/// Lists the stores, and then tries to discard each one that a member's directory names.
+///
 /// In a pair, this usually runs during the other accident, and may refuse. The usual checks find a store that it should have kept.
 pub(super) fn prune(site: &mut Site, _: &[Id]) -> io::Result<()> {
-    if storage_options().next().is_some() {
-        let (is_done, said) = site.run(&["store", "prune", "--yes"], &site.endpoints())?;
-        site.omit_unless(is_done, &format!("the clean-up: {said}"));
+    if storage_options().next().is_none() {
+        return Ok(());
+    }
+    let (is_listed, listing) = site.run(&["store", "prune", "-o", "plain"], &site.endpoints())?;
+    let mut names = Vec::from_iter(listing.lines().filter_map(|line| Some(line.split_once('\t')?.0)));
+    names.retain(|name| is_named(site, name));
+    site.omit_unless(is_listed && !names.is_empty(), &format!("the clean-up: {listing}"));
+    for name in names {
+        let (is_done, said) = site.run(&["store", "prune", "--force", "--discard", name], &site.endpoints())?;
+        if is_done && is_named(site, name) {
+            site.findings.add(Rule::Keep, "a clean-up discarded a member's store", said);
+        }
     }
     Ok(())
+}
+
+/// Searches the members' files for the name of a store, because the command's own verdict is under test.
+fn is_named(site: &Site, name: &str) -> bool {
+    let dirs = site.members.iter().flat_map(|node| ["log", "kv"].map(|dir| site.machines[node].data().join(dir)));
+    let mut files = dirs.flat_map(fs::read_dir).flatten().flatten();
+    files.any(|file| fs::read_to_string(file.path()).is_ok_and(|text| text.contains(name)))
 }
