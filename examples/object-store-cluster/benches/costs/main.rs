@@ -38,7 +38,7 @@ fn main() {
     let server = Seaweed::new();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let endpoint = runtime.block_on(proxy::start(server.address()));
-    let mut cluster = Cluster::new(endpoint, &["storage.cache_bytes=64MiB"]);
+    let mut cluster = Cluster::new(endpoint, &["storage.cache_bytes=64MiB", "repair.check_interval_ms=86400000"]);
 
     measure(&mut cluster, "puts of new keys, in order", Call::Put, 0..keys);
     report_space(&cluster, &server);
@@ -52,13 +52,6 @@ fn main() {
     cluster.run_online("verify");
     println!("a consistency check: {:.0} requests per node", proxy::take_count() / 3.0);
 
-    // Ten minutes include one garbage collection.
-    let minutes = variable("IDLE_MINUTES", 10);
-    for minute in 1..=minutes {
-        sleep(Duration::from_secs(60));
-        println!("idle minute {minute}: {:.1} requests per node", proxy::take_count() / 3.0);
-    }
-
     for id in (0..variable("REPLACEMENTS", 5)).map(|round| round % 3 + 1) {
         let replacing = Instant::now();
         cluster.replace(id);
@@ -71,6 +64,14 @@ fn main() {
         (1..=3).all(|id| size_mib(&cluster.nodes.data(id).join("snapshots")) < 1.0)
     });
     println!("after the clean-up, only the live stores are left");
+    report_space(&cluster, &server);
+
+    // Garbage is collected every ten minutes, and the tables that the load has replaced are gone after half an hour.
+    proxy::take_count();
+    for minute in 1..=variable("IDLE_MINUTES", 40) {
+        sleep(Duration::from_secs(60));
+        println!("idle minute {minute}: {:.1} requests per node", proxy::take_count() / 3.0);
+    }
     report_space(&cluster, &server);
     println!("finished in {:.0?}", started.elapsed());
 }

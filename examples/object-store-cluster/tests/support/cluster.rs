@@ -57,9 +57,18 @@ impl Cluster {
         self.put("settled");
         let status = |id| self.runtime.block_on(self.client.status_of(self.nodes.address(id))).ok();
         let commit = (1..=3).filter_map(status).map(|status| status.commit).max().unwrap();
-        eventually("all members have caught up", || {
-            (1..=3).all(|id| status(id).is_some_and(|it| it.applied >= commit && (it.is_leader() || it.is_follower())))
+        // A learner is a follower too, so only the membership shows that the cluster can lose another node.
+        eventually("all members are voters, and have caught up", || {
+            let Ok(leader) = self.runtime.block_on(self.client.confirmed_status()) else { return false };
+            (1..=3).all(|id| {
+                status(id).is_some_and(|it| {
+                    let own = leader.members.iter().find(|member| member.incarnation == it.incarnation);
+                    it.applied >= commit.max(leader.commit) && own.is_some_and(|member| member.kind == "voter")
+                })
+            })
         });
+        // This commits the last promotion.
+        self.put("promoted");
         self.nodes.check().unwrap();
     }
 
