@@ -16,7 +16,8 @@ use crate::sessions::idle::IdleClock;
 use crate::shared::Shared;
 use crate::watch::progress::ProgressClock;
 
-/// Writes wait for a tick, so its background work stops after this time. That work does not change the replicated state.
+/// Writes wait for a tick, so its background work stops after this time, except for the splits that the count index is owed. That
+/// work does not change the replicated state.
 const TICK_BUDGET: Duration = Duration::from_millis(8);
 /// While deleted records stay in place, a lease counts as at least this many keys, so that one expiry adds only a few hundred removals.
 const SHORT_LEASE_KEYS_MIN: u64 = 64;

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Bound;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -20,12 +20,16 @@ use crate::store::segments::{Segments, TARGET_KEYS_MIN};
 
 /// A reader takes its version as soon as it has opened its view, so a few are enough.
 const VERSIONS_MAX: usize = 8;
+/// Writes wait for the splits that a tick owes. They follow the writes of about as many keys as they read.
+const OWED_SPLITS_MAX: u64 = 16;
 
 /// The segments of the latest revisions. Every change to them holds the writer's lock.
 pub(crate) struct CountIndex {
     /// Whether the store lacks `count_keys`.
     is_needed: bool,
     is_enabled: AtomicBool,
+    /// The keys that have been created since the last tick.
+    created: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -49,7 +53,12 @@ impl CountIndex {
         // No key is empty, so no pending deletion affects this range.
         let range = StoreRange::of_keys(b"", Some(b"\0"));
         let counted = read_view(store, |view| Ok(view.count_keys(range.behind(None, Direction::Forward))));
-        Self { is_needed: !matches!(counted, Ok(Some(_))), is_enabled: AtomicBool::new(false), state: Mutex::default() }
+        Self {
+            is_needed: !matches!(counted, Ok(Some(_))),
+            is_enabled: AtomicBool::new(false),
+            created: AtomicU64::new(0),
+            state: Mutex::default(),
+        }
     }
 
     /// Enables the index after a large count. A count of all keys is cheap without it.
@@ -107,6 +116,8 @@ impl CountIndex {
             let growth = if change.record.is_some() { 1 } else { -1 };
             changed.get_or_insert_with(|| current.clone()).add(&change.key[1..], growth);
         }
+        let created = changes.iter().filter(|change| change.prev.is_none()).count();
+        self.created.fetch_add(created as u64, Ordering::Relaxed);
         // Last, because they may have deleted keys that the changes created.
         for deletion in deferred {
             changed.get_or_insert_with(|| current.clone()).subtract(&deletion.tally);
@@ -120,6 +131,11 @@ impl CountIndex {
         } else if let Some(newest) = versions.back_mut() {
             newest.last = revision;
         }
+    }
+
+    /// The splits that this tick must make even without spare time, or a bulk load would leave one huge segment behind.
+    pub(crate) fn take_owed_splits(&self) -> u64 {
+        self.created.swap(0, Ordering::Relaxed).div_ceil(TARGET_KEYS_MIN).min(OWED_SPLITS_MAX)
     }
 
     /// Splits a segment that is too large, and returns whether there was one. Nothing may write meanwhile.

@@ -109,6 +109,20 @@ fn a_count_reads_only_the_ends_of_its_range() {
 }
 
 #[test]
+fn the_index_keeps_up_with_a_load_that_leaves_no_spare_time() {
+    let store = store();
+    let machine = machine_on(store.clone()).with_tick_budget(Duration::ZERO);
+    run(&machine, &[HISTORY]);
+    for chunk in Vec::from_iter((0..KEYS).map(|number| put(&key(number), "v"))).chunks(6_000) {
+        run(&machine, chunk);
+        machine.leadership(false, Duration::ZERO);
+    }
+    store.hooks.pairs.store(0, Ordering::Relaxed);
+    assert_eq!(count(&machine, counted(7_000, 23_000)), 16_000);
+    store.hooks.expect_few_pairs();
+}
+
+#[test]
 fn after_a_restart_only_the_first_large_count_scans_its_range() {
     let store = store();
     filled(&store).flush().unwrap();

@@ -77,8 +77,10 @@ impl Writer {
             return Ok(false);
         }
         let book = shared.reads.book.now();
+        let mut owed = shared.reads.count_index.take_owed_splits();
         while shared.reads.count_index.split(&Present(&*shared.store), &book)? {
-            if !has_time() {
+            owed = owed.saturating_sub(1);
+            if owed == 0 && !has_time() {
                 return Ok(true);
             }
         }
