@@ -85,6 +85,9 @@ pub(crate) struct Growth {
     /// Seconds for which the part leases measures after the leader change, and again while the cluster is idle
     #[arg(long, default_value_t = 180.0, value_parser = crate::seconds)]
     lease_seconds: f64,
+    /// Seconds after which all keys of the part removals expire; they must have been written by then
+    #[arg(long, default_value_t = 90.0, value_parser = crate::seconds)]
+    expiry_seconds: f64,
     /// The etcd binary
     #[arg(long, default_value = "etcd")]
     etcd: PathBuf,
@@ -107,7 +110,10 @@ impl Growth {
                     self.on_each_engine(async |cluster| cluster.leases(time).await).await?;
                 }
                 Part::Jobs => self.on_each_engine(Cluster::jobs).await?,
-                Part::Removals => self.on_each_engine(Cluster::removals).await?,
+                Part::Removals => {
+                    let time = Duration::from_secs_f64(self.expiry_seconds);
+                    self.on_each_engine(async |cluster| cluster.removals(time).await).await?;
+                }
             }
         }
         Ok(())

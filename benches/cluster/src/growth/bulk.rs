@@ -83,13 +83,10 @@ impl Cluster {
         self.etcd_jobs().await
     }
 
-    pub(super) async fn removals(&self) -> Result<()> {
-        let started = Instant::now();
-        self.fill(|| 24 * HOUR).await?;
-        let fill_time = started.elapsed();
+    /// Writing the keys may take up to `fill_time`.
+    pub(super) async fn removals(&self, fill_time: Duration) -> Result<()> {
+        self.expire(Instant::now() + fill_time).await?;
         self.settle().await?;
-        // Replacing a lease costs more than creating one.
-        self.expire(Instant::now() + 2 * fill_time + Duration::from_secs(5)).await?;
         let compact = async {
             self.client.compact(self.client.history().await?.revision).await?;
             self.settle().await
@@ -114,8 +111,11 @@ impl Cluster {
     async fn expire(&self, at: Instant) -> Result<()> {
         self.fill(|| at.saturating_duration_since(Instant::now()).max(Duration::from_millis(1))).await?;
         if Instant::now() > at {
-            println!("skipped: {}: mass expiry: it began before all keys were written", self.engine);
-            return Ok(());
+            return Err(format!(
+                "{}: the mass expiry began before all keys were written; raise --expiry-seconds",
+                self.engine
+            )
+            .into());
         }
         sleep_until(at.into()).await;
         let expired = async {
