@@ -4,10 +4,12 @@
 
 mod app;
 mod client;
+mod cold;
 mod data;
 mod native;
 mod plot;
 mod queue;
+mod replace;
 mod requests;
 mod results;
 mod snapshots;
@@ -27,7 +29,7 @@ use crate::processes::{Binary, cpu_time, drain};
 use crate::repeat::{Completed, Until};
 use data::Data;
 use results::{Column, Ratio, Results};
-use system::{Kind, System};
+use system::{Kind, System, Variant};
 
 const CLIENTS: usize = 100;
 const VALUE_BYTES: usize = 256;
@@ -41,9 +43,15 @@ pub(crate) struct Backends {
     dir: PathBuf,
     #[command(flatten)]
     binary: Binary,
-    /// Another d-engine binary, which is measured next to the first in the parts requests, queue and native
+    /// Another d-engine binary, which is measured next to the first in every part but app
     #[arg(long, value_name = "PROGRAM")]
     baseline: Option<PathBuf>,
+    /// Adds columns for RocksDB and redb with snapshot.checkpoints
+    #[arg(long)]
+    local_snapshots: bool,
+    /// A further setting of the d-engine processes
+    #[arg(long, value_name = "SECTION.KEY=VALUE")]
+    set: Vec<String>,
     /// The etcd binary
     #[arg(long, default_value = "etcd")]
     etcd: PathBuf,
@@ -68,10 +76,10 @@ pub(crate) struct Backends {
 
 #[derive(Args, Serialize)]
 struct Sizes {
-    /// Numbers of keys in the parts requests and native, each on a new cluster; a million keys are 261 MiB
+    /// Numbers of keys in every part but queue and app, each on a new cluster; a million keys are 261 MiB
     #[arg(long, value_delimiter = ',', default_values_t = [100_000, 3_000_000], value_parser = value_parser!(u64).range(1..))]
     keys: Vec<u64>,
-    /// The cache of the disk backends in the parts requests, queue and native
+    /// The cache of the disk backends in every part but app
     #[arg(long, default_value_t = 256, value_parser = value_parser!(u32).range(1..))]
     cache_mib: u32,
     /// Puts of random keys, which include four compactions and a snapshot; by default one per key, which is about how often a
@@ -97,6 +105,10 @@ enum Part {
     Queue,
     /// The native client, without history: puts, gets and pages
     Native,
+    /// The etcd API: gets and puts while the store is not in the page cache
+    Cold,
+    /// An empty member catches up: time, CPU time, and the latency of puts meanwhile
+    Replace,
     /// A job queue, on three nodes in this process
     App,
 }
@@ -108,6 +120,8 @@ impl Backends {
             dir: dir.into(),
             binary: binary.clone(),
             baseline: None,
+            local_snapshots: false,
+            set: Vec::new(),
             etcd: etcd.into(),
             systems: vec![Kind::Etcd, Kind::File],
             only: vec![Part::Requests],
@@ -124,7 +138,7 @@ impl Backends {
         }
         let mut systems = self.systems()?;
         if !self.only.iter().any(|part| systems.iter().any(|system| part.applies_to(system))) {
-            return Err("etcd has only the parts requests and queue; change --systems or --only".into());
+            return Err("etcd has only the parts requests and queue, and cold needs a store on disk; change --systems or --only".into());
         }
         let mut results = Results::new(systems.iter().map(System::name).collect());
         self.save(&results)?;
@@ -174,11 +188,14 @@ impl Backends {
         }
         let mut systems = Vec::new();
         for &kind in Kind::value_variants().iter().filter(|kind| self.systems.contains(kind)) {
-            if kind == Kind::Etcd {
-                systems.push(System { kind, program: self.etcd.clone(), is_baseline: false });
-            } else {
-                systems.push(System { kind, program: self.binary.path()?, is_baseline: false });
-                systems.extend(self.baseline.clone().map(|program| System { kind, program, is_baseline: true }));
+            let program = if kind == Kind::Etcd { self.etcd.clone() } else { self.binary.path()? };
+            let plain = System { kind, program, variant: Variant::Plain, settings: self.set.clone() };
+            systems.push(plain.clone());
+            if let Some(program) = self.baseline.clone().filter(|_| kind != Kind::Etcd) {
+                systems.push(System { program, variant: Variant::Baseline, ..plain.clone() });
+            }
+            if self.local_snapshots && matches!(kind, Kind::Rocksdb | Kind::Redb) {
+                systems.push(System { variant: Variant::LocalSnapshots, ..plain });
             }
         }
         Ok(systems)
@@ -215,14 +232,17 @@ impl Sizes {
 
 impl Part {
     fn depends_on_keys(self) -> bool {
-        matches!(self, Self::Requests | Self::Native)
+        matches!(self, Self::Requests | Self::Native | Self::Cold | Self::Replace)
     }
 
     fn applies_to(self, system: &System) -> bool {
         match self {
             Self::Requests | Self::Queue => true,
             Self::Native => system.kind != Kind::Etcd,
-            Self::App => system.kind != Kind::Etcd && !system.is_baseline,
+            // The page cache does not give up the pages of etcd's mapped file.
+            Self::Cold => matches!(system.kind, Kind::Rocksdb | Kind::Redb | Kind::Sled),
+            Self::Replace => !matches!(system.kind, Kind::Etcd | Kind::Mem),
+            Self::App => system.kind != Kind::Etcd && system.variant == Variant::Plain,
         }
     }
 
@@ -240,6 +260,8 @@ impl Part {
             }
             Self::Queue => queue::measure(system.servers(dir, sizes.cache_mib).await?, sizes, column).await,
             Self::Native => native::measure(system.processes(dir, sizes.cache_mib).await?, data, sizes, column).await,
+            Self::Cold => cold::measure(system.servers(dir, sizes.cache_mib).await?, data, column).await,
+            Self::Replace => replace::measure(system, data, sizes, dir, column).await,
             Self::App => app::measure(system.kind.engine()?, sizes.app_jobs, dir, column).await,
         }
     }

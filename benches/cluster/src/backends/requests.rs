@@ -171,7 +171,7 @@ async fn background_work(servers: &Servers, data: Data, sizes: &Sizes, column: &
 }
 
 /// Writes until `work` completes, and also returns its output. A put does not wait for earlier ones, so a stall counts in full.
-async fn put_p99_ms<T>(client: &EtcdClient, data: Data, work: impl Future<Output = T>) -> Result<(f64, T)> {
+pub(super) async fn put_p99_ms<T>(client: &EtcdClient, data: Data, work: impl Future<Output = T>) -> Result<(f64, T)> {
     let (mut work, mut ticks, mut puts) = (std::pin::pin!(work), interval(REQUEST_INTERVAL), JoinSet::new());
     let output = loop {
         tokio::select! {
@@ -190,7 +190,7 @@ async fn put_p99_ms<T>(client: &EtcdClient, data: Data, work: impl Future<Output
 }
 
 /// Adds the mean of the nodes. Unlike the heap, resident memory includes mapped files, such as etcd's database.
-fn footprint(nodes: &LocalCluster, when: &str, column: &mut Column<'_>) -> Result<()> {
+pub(super) fn footprint(nodes: &LocalCluster, when: &str, column: &mut Column<'_>) -> Result<()> {
     let kib = |text: &str| text.split_whitespace().next()?.parse::<u64>().ok();
     let (pids, mut heap_kib, mut disk_kib) = (nodes.pids(), 0, 0);
     for (&id, pid) in &pids {

@@ -11,10 +11,20 @@ use three_nodes::Result;
 use super::results::baseline_of;
 use crate::processes::Processes;
 
+#[derive(Clone)]
 pub(super) struct System {
     pub(super) kind: Kind,
     pub(super) program: PathBuf,
-    pub(super) is_baseline: bool,
+    pub(super) variant: Variant,
+    /// In addition to the benchmark's own.
+    pub(super) settings: Vec<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Variant {
+    Plain,
+    Baseline,
+    LocalSnapshots,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -29,7 +39,12 @@ pub(super) enum Kind {
 
 impl System {
     pub(super) fn name(&self) -> String {
-        if self.is_baseline { baseline_of(&name(&self.kind)) } else { name(&self.kind) }
+        let kind = name(&self.kind);
+        match self.variant {
+            Variant::Plain => kind,
+            Variant::Baseline => baseline_of(&kind),
+            Variant::LocalSnapshots => format!("{kind}, local snapshots"),
+        }
     }
 
     /// Starts three nodes that serve the etcd API, and therefore keep history.
@@ -42,11 +57,12 @@ impl System {
 
     /// Starts three nodes without history.
     pub(super) async fn processes(&self, dir: &Path, cache_mib: u32) -> Result<Processes> {
-        Processes::start(&self.program, dir, 3, &self.settings(cache_mib).each_ref().map(String::as_str)).await
+        let settings = self.settings(cache_mib);
+        Processes::start(&self.program, dir, 3, &Vec::from_iter(settings.iter().map(String::as_str))).await
     }
 
-    fn settings(&self, cache_mib: u32) -> [String; 6] {
-        [
+    pub(super) fn settings(&self, cache_mib: u32) -> Vec<String> {
+        let common = [
             format!("storage.engine={}", name(&self.kind)),
             format!("storage.cache_bytes={}", u64::from(cache_mib) << 20),
             format!("cluster.allow_unsafe_voters={}", self.kind == Kind::Mem),
@@ -56,7 +72,9 @@ impl System {
             "repair.scrub_interval_ms=0".to_owned(),
             // So would the hourly consistency check.
             "repair.check_interval_ms=0".to_owned(),
-        ]
+        ];
+        let local = (self.variant == Variant::LocalSnapshots).then(|| "snapshot.checkpoints=true".to_owned());
+        common.into_iter().chain(local).chain(self.settings.clone()).collect()
     }
 }
 
