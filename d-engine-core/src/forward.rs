@@ -112,6 +112,9 @@ macro_rules! forward_kv_properties {
         fn is_congested(&self) -> bool {
             self.$field.is_congested()
         }
+        fn is_bloated(&self) -> bool {
+            self.$field.is_bloated()
+        }
         fn copies_short_values(&self) -> bool {
             self.$field.copies_short_values()
         }

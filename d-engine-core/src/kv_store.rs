@@ -108,7 +108,7 @@ impl WriteBatch {
 /// | Where the data is | Methods to consider |
 /// |---|---|
 /// | Anywhere | [`with_view`](Self::with_view), [`store_limits`](Self::store_limits), [`store_metrics`](Self::store_metrics) |
-/// | On disk | [`scan_within`](Self::scan_within), [`scrub`](Self::scrub), [`reclaim_space`](Self::reclaim_space), [`is_congested`](Self::is_congested), [`checkpoints`](Self::checkpoints) |
+/// | On disk | [`scan_within`](Self::scan_within), [`scrub`](Self::scrub), [`reclaim_space`](Self::reclaim_space), [`is_bloated`](Self::is_bloated), [`is_congested`](Self::is_congested), [`checkpoints`](Self::checkpoints) |
 /// | On a server | [`get_many`](Self::get_many), [`delete_range`](Self::delete_range), [`scan_within`](Self::scan_within) |
 /// | In memory | [`memory_bytes`](Self::memory_bytes), [`never_waits`](Self::never_waits), [`is_volatile`](Self::is_volatile), [`copies_short_values`](Self::copies_short_values), [`replace_all_in_place`](Self::replace_all_in_place), [`replace_all_unflushed`](Self::replace_all_unflushed) |
 ///
@@ -248,7 +248,9 @@ pub trait KvStore: Send + Sync + 'static {
 
     /// Returns the disk space of deleted and overwritten pairs to the file system. The default does nothing.
     ///
-    /// The node calls this on one background thread, concurrently with all other methods: after a start, and after large deletions.
+    /// The node calls this on one background thread, concurrently with all other methods: after a start, after large deletions, and
+    /// if the store [is bloated](Self::is_bloated).
+    ///
     /// `live_bytes` estimates the current keys and values, plus 64 bytes per pair. Return immediately unless the store occupies much
     /// more than that, and return `Ok` early once `is_cancelled` returns true.
     ///
@@ -258,6 +260,12 @@ pub trait KvStore: Send + Sync + 'static {
     /// Without room to finish, return [`Error::NoSpace`] before starting. The node retries after any error.
     fn reclaim_space(&self, _live_bytes: u64, _is_cancelled: &dyn Fn() -> bool) -> Result<(), Error> {
         Ok(())
+    }
+
+    /// Returns whether the store's files have grown without its data, for example during a long view. The node then calls
+    /// [`reclaim_space`](Self::reclaim_space) when there are few writes, at most once a minute. This must not block.
+    fn is_bloated(&self) -> bool {
+        false
     }
 
     /// Return true to promise that a flush is cheap, and that the store never needs to be rebuilt after a crash. With

@@ -508,6 +508,8 @@ pub struct KeyValueCounts {
     pub awaits_jump: bool,
     /// Whether the last call of [`StateMachine::leadership`] left background work. An idle node then calls it more often.
     pub has_background_work: bool,
+    /// The result of [`KvStore::is_bloated`](crate::KvStore::is_bloated).
+    pub is_bloated: bool,
     /// Whether the disk is short of space, and the history must be compacted before more keys are deleted.
     #[doc(hidden)]
     pub needs_compaction: bool,

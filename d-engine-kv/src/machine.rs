@@ -397,6 +397,7 @@ impl StateMachine for KvStateMachine {
         (counts.keys, counts.revision) = (book.keys, book.revision);
         self.writer.report(&mut counts);
         counts.has_background_work = self.ticker.has_background_work();
+        counts.is_bloated = self.shared.store.is_bloated();
         counts.needs_compaction = self.shared.store.shortage.needs_compaction();
         counts.watchers = self.shared.watches.count();
         counts.memory_bytes = self.shared.store.memory_bytes();

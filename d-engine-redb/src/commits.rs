@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use d_engine_core::{Direction, Error, KeyRange, Result, WriteBatch};
 
+use crate::bloat::Bloat;
 use crate::changed::Changed;
 use crate::directory::Directory;
 use crate::hidden::HiddenRuns;
@@ -32,6 +33,7 @@ pub(crate) struct Commits {
     ended: Condvar,
     /// The size of a full buffer.
     bytes_max: usize,
+    pub(crate) bloat: Bloat,
     // Declared last, so that the database closes while the directory is locked.
     pub(crate) directory: Directory,
 }
@@ -56,7 +58,9 @@ struct State {
 impl Commits {
     pub(crate) fn new(tree: Tree, directory: Directory, bytes_max: usize) -> Arc<Self> {
         let current = RwLock::new(Arc::new(Layers::on(tree)));
-        Arc::new(Self { current, state: Mutex::default(), ended: Condvar::new(), bytes_max, directory })
+        let bloat = Bloat::default();
+        bloat.measure(&directory);
+        Arc::new(Self { current, state: Mutex::default(), ended: Condvar::new(), bytes_max, bloat, directory })
     }
 
     pub(crate) fn current(&self) -> Arc<Layers> {
@@ -208,6 +212,7 @@ impl Writer<'_> {
     pub(crate) fn advance(&mut self, tree: Result<Tree>) -> Result<()> {
         let tree = tree.inspect_err(|error| self.state.failure = Some(error.to_string()))?;
         self.publish(Layers::on(tree));
+        self.commits.bloat.measure(&self.commits.directory);
         Ok(())
     }
 
@@ -242,6 +247,7 @@ impl Writer<'_> {
             Ok(tree) => {
                 self.state.completed += 1;
                 self.publish(Layers { recent: Arc::clone(&self.commits.current().recent), ..Layers::on(tree) });
+                self.commits.bloat.measure(&self.commits.directory);
             }
             Err(error) => (self.state.failure, self.state.unreported) = (Some(error.to_string()), Some(error)),
         }

@@ -146,6 +146,11 @@ impl Directory {
         need.check("rewriting the key-value store", self.volume(), &self.path)
     }
 
+    /// Whether a copy of `bytes` would leave the node's margins untouched.
+    pub(crate) fn has_spare_room(&self, bytes: u64) -> bool {
+        self.volume().is_none_or(|volume| volume.free >= volume.needed_for(Need::Scratch { bytes, file_bytes: 0 }))
+    }
+
     #[cfg(unix)]
     fn volume(&self) -> Option<Volume> {
         Volume::around(&self.handle)

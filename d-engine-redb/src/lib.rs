@@ -16,6 +16,7 @@ use std::sync::{LockResult, PoisonError};
 
 use d_engine_core::{Backend, BackendOptions, KvStorageEngine, Result, StoreLocation};
 
+mod bloat;
 mod changed;
 mod commits;
 mod directory;

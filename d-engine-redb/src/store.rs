@@ -96,7 +96,7 @@ impl KvStore for RedbKvStore {
 
     fn with_view(&self, f: &mut dyn FnMut(&dyn KvView) -> Result<()>) -> Result<bool> {
         self.commits.relieve_scans();
-        f(&self.view()).map(|()| true)
+        self.commits.bloat.watch(|| f(&self.view())).map(|()| true)
     }
 
     fn write(&self, batch: WriteBatch) -> Result<()> {
@@ -152,7 +152,11 @@ impl KvStore for RedbKvStore {
     fn reclaim_space(&self, live_bytes: u64, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
         let _replacing = unpoisoned(self.replacing.lock());
         let must_stop = || is_cancelled() || self.waiting_replacements.load(Ordering::Relaxed) > 0;
-        reclaim::run(self, live_bytes, &must_stop)
+        reclaim::run(self, live_bytes, &must_stop).inspect(|()| self.commits.bloat.clear())
+    }
+
+    fn is_bloated(&self) -> bool {
+        self.commits.bloat.is_reclaimable()
     }
 
     /// Verifies the pages that may be cached by reading them from the file, and all other pages by scanning the pairs. If every pair is

@@ -249,3 +249,27 @@ fn reclaiming_follows_the_writes_and_a_crash_at_any_step_keeps_them() {
     assert!(contents(&store) == *last && after_a_crash() == *last);
     assert!(disk_bytes(&file) < 8 << 20);
 }
+
+#[test]
+fn a_long_view_enlarges_the_file_until_the_space_is_reclaimed() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let size = || disk_bytes(&dir.path().join("store"));
+    let overwrite = || {
+        for _ in 0..12 {
+            put(&store, pairs(0..16, 120_000));
+            store.flush().unwrap();
+        }
+        Ok(())
+    };
+    overwrite().unwrap();
+    let usual = size();
+    assert!(!store.is_bloated());
+    store.with_view(&mut |_| overwrite()).unwrap();
+    assert!(store.is_bloated());
+    assert!(size() > 2 * usual, "{} bytes, after {usual}", size());
+    store.reclaim_space(16 * 120_000, &|| false).unwrap();
+    assert!(!store.is_bloated());
+    assert!(size() <= usual, "{} bytes, after {usual}", size());
+    assert!(contents(&store).into_iter().eq(pairs(0..16, 120_000)));
+}

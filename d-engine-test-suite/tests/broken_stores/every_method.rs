@@ -132,6 +132,7 @@ spy! { KvStore on MemKvStore {
     flush() -> Result<()>;
     never_waits() -> bool;
     is_congested() -> bool;
+    is_bloated() -> bool;
     copies_short_values() -> bool;
     get_many(keys: &[Bytes]) -> Result<Vec<Option<Bytes>>>;
     store_metrics() -> Vec<StoreMetric>;

@@ -1,4 +1,6 @@
 //! Returns the memory that a store's cache has freed, and memory and disk space after the state has shrunk, also on an idle node.
+//!
+//! A store can also report that it has grown while the state has not. It is then asked to shrink once the writes have calmed down.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,6 +19,11 @@ const BYTES_MIN: u64 = 16 << 20;
 const TICKS_PER_CHECK: u32 = 20;
 /// The pause before a failed attempt is retried doubles up to this number of ticks (about a minute).
 const RETRY_TICKS_MAX: u32 = 32 * TICKS_PER_CHECK;
+/// With more writes than this, a bloated store is expensive to copy, and would soon grow back.
+const CALM_REVISIONS_PER_TICK: u64 = 100;
+/// The pause after an attempt to shrink it: a minute, plus this multiple of the attempt's duration.
+const BLOAT_PAUSE_TICKS_MIN: u32 = 600;
+const BLOAT_PAUSE_FACTOR: u32 = 50;
 
 /// Tracks the size of the data. Does nothing if the state machine does not report it.
 pub(super) struct Reclaim {
@@ -27,6 +34,7 @@ pub(super) struct Reclaim {
     /// The ticks until the store is asked to reclaim space, even if the data is not seen to shrink.
     due_in: Option<u32>,
     retry_ticks: u32,
+    lull: Lull,
     /// A snapshot follows the release in progress. An earlier one could keep the store's old files alive.
     wants_snapshot: bool,
 }
@@ -51,6 +59,7 @@ impl Reclaim {
             flags: Arc::default(),
             due_in: Some(TICKS_PER_CHECK),
             retry_ticks: TICKS_PER_CHECK,
+            lull: Lull::default(),
             wants_snapshot: false,
         }
     }
@@ -72,18 +81,24 @@ impl Reclaim {
         };
         let is_busy = self.releasing.is_some() || snapshots.is_building();
         self.due_in = self.due_in.map(|ticks| ticks.saturating_sub(1));
+        let is_lull = self.lull.tick(self.releasing.is_some(), counts.revision);
         match self.sizes.observe(bytes, is_busy) {
-            Step::Nothing if self.due_in == Some(0) && !is_busy => self.release(snapshots, false),
+            Step::Nothing if self.due_in == Some(0) && !is_busy => self.release(snapshots, Cause::Due),
+            Step::Nothing if counts.is_bloated && is_lull && !is_busy && self.due_in.is_none() => {
+                self.lull.ticks_left = BLOAT_PAUSE_TICKS_MIN;
+                self.release(snapshots, Cause::Bloat);
+            }
             Step::Nothing => {}
             Step::Trim => release_free_memory(),
             Step::Release => {
                 tracing::info!(node = snapshots.node, bytes, "the state has shrunk; freeing memory and disk space");
-                self.release(snapshots, true);
+                self.release(snapshots, Cause::Shrunk);
             }
         }
     }
 
-    fn release(&mut self, snapshots: &Snapshots, has_shrunk: bool) {
+    fn release(&mut self, snapshots: &Snapshots, cause: Cause) {
+        let has_shrunk = cause == Cause::Shrunk;
         let (node, machine, flags) = (snapshots.node, Arc::clone(&snapshots.machine), Arc::clone(&self.flags));
         let warn = move |why: String| tracing::warn!(node, why, "failed to free the space of deleted data");
         let files = Arc::clone(&snapshots.files);
@@ -96,6 +111,10 @@ impl Reclaim {
             }
             // Only the store knows what its copy needs, and it checks that before it starts.
             if let Err(error) = machine.reclaim_space(&|| flags.is_cancelled.load(Ordering::Relaxed)) {
+                // The store can reuse that space, so this justifies neither deleting a snapshot nor an early retry.
+                if cause == Cause::Bloat {
+                    return warn(error.to_string());
+                }
                 if is_disk_full(&error) {
                     files.make_room();
                 }
@@ -139,6 +158,35 @@ impl Reclaim {
 impl Drop for Reclaim {
     fn drop(&mut self) {
         self.finish();
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    Shrunk,
+    /// The state may have shrunk unobserved, or an attempt has failed.
+    Due,
+    Bloat,
+}
+
+/// Finds a good time to shrink a bloated store.
+#[derive(Default)]
+struct Lull {
+    ticks_left: u32,
+    revision: u64,
+}
+
+impl Lull {
+    /// Returns whether the pause after the last attempt is over, and the writes have been calm for a whole check.
+    fn tick(&mut self, is_releasing: bool, revision: u64) -> bool {
+        let written = revision.saturating_sub(std::mem::replace(&mut self.revision, revision));
+        let least = if written > CALM_REVISIONS_PER_TICK { TICKS_PER_CHECK } else { 0 };
+        self.ticks_left = if is_releasing {
+            self.ticks_left.saturating_add(BLOAT_PAUSE_FACTOR)
+        } else {
+            self.ticks_left.saturating_sub(1).max(least)
+        };
+        self.ticks_left == 0
     }
 }
 
@@ -220,6 +268,18 @@ mod tests {
     fn a_store_on_disk_is_not_trimmed_while_it_shrinks() {
         let mut sizes = Sizes { is_on_disk: true, ..Sizes::default() };
         assert_eq!(steps(&mut sizes, false, [500, 400, 300, 300, 300]), [Nothing, Nothing, Nothing, Trim, Nothing]);
+    }
+
+    #[test]
+    fn a_lull_needs_few_writes_and_a_pause_that_grows_with_the_last_attempt() {
+        let ticks_until_lull = |releasing_ticks, writes_per_tick: u64| {
+            let mut lull = Lull::default();
+            (0..releasing_ticks).for_each(|_| assert!(!lull.tick(true, 0)));
+            (1..100_000).find(|tick| lull.tick(false, tick * writes_per_tick))
+        };
+        assert_eq!(ticks_until_lull(0, 50), Some(1));
+        assert_eq!(ticks_until_lull(0, 500), None);
+        assert_eq!(ticks_until_lull(100, 50), Some(5_000));
     }
 
     #[test]

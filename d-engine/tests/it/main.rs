@@ -35,6 +35,7 @@ mod leader_tasks;
 mod lease_reads;
 mod leases_and_watches;
 mod log_limit;
+mod long_views;
 mod lost_writes;
 mod machine_names;
 mod maintenance;

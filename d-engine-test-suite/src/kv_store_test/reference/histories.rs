@@ -86,6 +86,7 @@ impl Model for Histories<'_> {
                     probe.judge("scrub()", scrubbed)?;
                     // Either result is valid, but asking must change nothing.
                     store.0.is_congested();
+                    store.0.is_bloated();
                     crate::model::metrics::check(&store.0.store_metrics())?;
                     calls.push("reclaim_space(0)".into());
                     WHY.ok("reclaim_space(0)", store.0.reclaim_space(0, &|| false))?;
