@@ -2,6 +2,6 @@
 
 mod evaluate;
 mod gauges;
-mod records_size;
+pub(crate) mod records_size;
 mod run;
 pub(crate) mod writer;

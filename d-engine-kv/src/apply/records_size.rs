@@ -1,7 +1,8 @@
 //! The size of the user records in a store on disk, which shows when deleted data is worth reclaiming, and how many records can
 //! be read at once. It is local to a replica.
 //!
-//! Each chunk updates the size, and a clean shutdown saves it. After a crash or a snapshot, a survey reads the records in steps.
+//! Each chunk updates the size, and a clean shutdown saves it. A portable snapshot is measured while it is verified. After a crash
+//! or a checkpoint, a survey reads the records in steps.
 
 use bytes::Bytes;
 use d_engine_core::{Direction, KvView, Result, WriteBatch};
@@ -18,6 +19,7 @@ use crate::store::scan::Scan;
 const KEY: &[u8] = b"\x05size";
 const VERSION: u8 = 2;
 
+#[derive(Debug, Default)]
 pub(crate) struct RecordsSize {
     /// The revision that `bytes` describes. The store can be at another one after a write whose outcome was unknown.
     revision: u64,
@@ -50,6 +52,17 @@ impl RecordsSize {
             surveyed: (book.keys > 0).then(Bytes::new),
             longest_read: 0,
         }
+    }
+
+    /// Counts a user record of a snapshot, given its key in the store.
+    pub(crate) fn add(&mut self, key: &[u8], record: &[u8]) {
+        self.bytes += PAIR_OVERHEAD + (key.len() + record.len()) as u64;
+        self.long_records.add(&key[1..], record.len());
+    }
+
+    /// Names the revision of the records that were [added](Self::add).
+    pub(crate) fn at(self, revision: u64) -> Self {
+        Self { revision, ..self }
     }
 
     /// The size, or `None` during a survey.

@@ -245,7 +245,7 @@ impl Writer {
     pub(crate) fn replace(
         &self,
         shared: &Shared,
-        install: impl FnOnce(Option<u128>) -> Result<Bookkeeping>,
+        install: impl FnOnce(Option<u128>) -> Result<(Bookkeeping, RecordsSize)>,
         watch_history: impl FnOnce() -> Vec<Bytes>,
     ) -> Result<()> {
         let mut live = write_lock(&self.live);
@@ -253,7 +253,13 @@ impl Writer {
         let was_empty = shared.reads.book.now() == Bookkeeping::default();
         shared.app.interrupt_queries();
         shared.reads.paging.holds.interrupt();
-        let installed = shared.reads.replace(|| install(live.cluster)).inspect_err(|_| shared.show_stored_access());
+        let mut size = RecordsSize::default();
+        let install = || {
+            let (book, measured) = install(live.cluster)?;
+            size = measured;
+            Ok(book)
+        };
+        let installed = shared.reads.replace(install).inspect_err(|_| shared.show_stored_access());
         let is_refused = match &installed {
             Err(Error::NoSpace { .. }) => true,
             // An empty store is given a snapshot while that is being verified.
@@ -264,7 +270,7 @@ impl Writer {
             self.resume_if_unchanged(shared, &mut live);
         }
         let book = installed?;
-        self.replaced(shared, &mut live, book)?;
+        self.replaced(shared, &mut live, book, size)?;
         shared.watches.restore(&watch_history(), &book);
         Ok(())
     }
@@ -289,11 +295,11 @@ impl Writer {
         shared.app.interrupt_queries();
         let emptied = || shared.store.replace_all(&mut std::iter::empty()).map(|()| Bookkeeping::default());
         let book = shared.reads.replace(emptied)?;
-        self.replaced(shared, &mut live, book)
+        self.replaced(shared, &mut live, book, RecordsSize::default())
     }
 
     /// Reloads the in-memory state after the store's contents have been replaced.
-    fn replaced(&self, shared: &Shared, live: &mut Live, book: Bookkeeping) -> Result<()> {
+    fn replaced(&self, shared: &Shared, live: &mut Live, book: Bookkeeping, size: RecordsSize) -> Result<()> {
         live.stale = true;
         live.is_labelled = false;
         live.saved_history.clear();
@@ -305,8 +311,8 @@ impl Writer {
         live.tables.access.show(&shared.access);
         shared.update_lease_clock(&mut live.tables);
         shared.reads.paging.clear();
-        if let Some(size) = &self.records_size {
-            *lock(size) = RecordsSize::unknown(&book);
+        if let Some(current) = &self.records_size {
+            *lock(current) = size;
         }
         live.retention = Retention::new(live.tables.settings.history, book.revision, &shared.reads.paging.holds);
         self.show_counts(shared, live);

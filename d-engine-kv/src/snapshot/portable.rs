@@ -26,6 +26,7 @@ use d_engine_core::{
 use sha2::{Digest, Sha256};
 
 use crate::access::Access;
+use crate::apply::records_size::RecordsSize;
 use crate::format::cluster_label;
 use crate::format::layout::{BOOKKEEPING_KEY, Bookkeeping, Place, is_user_key};
 use crate::format::record::Record;
@@ -83,6 +84,7 @@ pub(crate) struct Verified {
     file: File,
     book: Bookkeeping,
     pub(crate) access: Access,
+    size: RecordsSize,
 }
 
 impl Verified {
@@ -104,16 +106,16 @@ impl Verified {
         check_identity(metadata, path, header, digest.take())?;
         content.check()?;
         let book = Bookkeeping { last_applied: header.last_included, revision: header.revision, keys: content.keys };
-        Ok(Self { file, book, access: content.tables.access })
+        Ok(Self { file, book, access: content.tables.access, size: content.size.at(book.revision) })
     }
 
-    /// Replaces everything in `store`, atomically, and returns the bookkeeping that is now in it.
+    /// Replaces everything in `store`, atomically, and returns the bookkeeping and the size of what is now in it.
     pub(crate) fn install(
         mut self,
         store: &dyn KvStore,
         cluster: Option<u128>,
         is_durable: bool,
-    ) -> Result<Bookkeeping> {
+    ) -> Result<(Bookkeeping, RecordsSize)> {
         self.file.seek(SeekFrom::Start(0)).map_err(|source| Error::io("rewinding the snapshot file", source))?;
         let mut pairs = stored_pairs(SnapshotReader::new(&self.file)?.without_digest(), self.book, cluster);
         if !is_durable {
@@ -123,11 +125,11 @@ impl Verified {
         } else {
             store.replace_all(&mut pairs)?;
         }
-        Ok(self.book)
+        Ok((self.book, self.size))
     }
 }
 
-/// Loads a snapshot into an empty store, reading and hashing it once, and returns the bookkeeping.
+/// Loads a snapshot into an empty store, reading and hashing it once, and returns its bookkeeping and size.
 ///
 /// The checks of [`Verified::open`] end before the pairs do, so a failed check aborts the replacement. `verified` is called after
 /// them, before any key is readable.
@@ -138,7 +140,7 @@ pub(crate) fn load(
     cluster: Option<u128>,
     is_durable: bool,
     verified: impl Fn(&Access),
-) -> Result<Bookkeeping> {
+) -> Result<(Bookkeeping, RecordsSize)> {
     let (file, digest) = (open_file(metadata, path)?, RefCell::default());
     // The bookkeeping record precedes the keys that it counts.
     let keys = count_user_keys(&file).map_err(named(path))?;
@@ -164,7 +166,8 @@ pub(crate) fn load(
     } else {
         store.replace_all_unflushed(&mut pairs)?;
     }
-    Ok(book)
+    drop(pairs);
+    Ok((book, content.size.at(book.revision)))
 }
 
 /// Opens a snapshot, and checks its length.
@@ -245,6 +248,7 @@ impl<I: Iterator<Item = Result<(Bytes, Bytes)>>> Iterator for WithBook<I> {
 pub(crate) struct Content {
     pub(crate) tables: Tables,
     pub(crate) keys: u64,
+    size: RecordsSize,
     /// Keys with a lease, by lease.
     leased: BTreeMap<u64, u64>,
 }
@@ -257,6 +261,7 @@ impl Content {
                 _ => self.tables.take_in(key, &value),
             };
         }
+        self.size.add(key, &value);
         let record = Record::decode(value)?;
         self.keys += 1;
         if record.lease != 0 {

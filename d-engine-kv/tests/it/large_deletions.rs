@@ -344,6 +344,14 @@ fn the_counted_size_of_the_data_equals_the_measured_one() {
         assert_eq!(counted, settled(&machine_on(store.clone())), "{prefix}");
         machine.flush().unwrap();
         assert_eq!(tick(&machine_on(store)), Some(counted), "a clean shutdown spares the survey");
+
+        let dir = tempfile::tempdir().unwrap();
+        let metadata = snapshot(&machine, dir.path());
+        let member = machine_on(TestStore::with_views());
+        for state in ["an empty", "a used"] {
+            install(&member, &metadata, dir.path()).unwrap();
+            assert_eq!(tick(&member), Some(counted), "a snapshot spares {state} member the survey");
+        }
     }
 }
 
