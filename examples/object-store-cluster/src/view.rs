@@ -19,6 +19,8 @@ const CONCURRENT_GETS_MAX: usize = 64;
 pub(crate) const PAGE_BYTES: usize = 1 << 20;
 /// A scan that continues after this many bytes is taken for a pass over all data, and reads far ahead without filling the cache.
 const LONG_SCAN_BYTES: usize = 64 << 10;
+/// A request takes far longer than its bytes do, so a short scan assumes large pairs.
+const READ_AHEAD_PER_PAIR: usize = 16 << 10;
 /// An iterator does not protect its tables from garbage collection, which SlateDB holds off for 15 minutes after a compaction.
 const ITERATOR_AGE_MAX: Duration = Duration::from_secs(5 * 60);
 
@@ -102,7 +104,7 @@ impl KvView for View<'_> {
         let is_long = cursor.bytes_read >= LONG_SCAN_BYTES;
         let options = ScanOptions {
             order: if is_forward { IterationOrder::Ascending } else { IterationOrder::Descending },
-            read_ahead_bytes: if is_long { 4 << 20 } else { limit.saturating_mul(1024).min(PAGE_BYTES) },
+            read_ahead_bytes: if is_long { 4 << 20 } else { limit.saturating_mul(READ_AHEAD_PER_PAIR).min(PAGE_BYTES) },
             cache_blocks: !is_long,
             ..ScanOptions::default()
         };
