@@ -177,16 +177,18 @@ impl Pages {
         Ok(())
     }
 
-    /// Writes the pending checksums. Only the thread that writes pages calls this.
+    /// Writes the pending checksums. Only the committing thread calls this, but more can arrive meanwhile: redb also syncs when the file
+    /// grows, and a reader that needs room in the cache may then write pages of the open transaction.
     fn write_checksums(&self) -> Result<(), BackendError> {
-        let pages: Vec<u64> = unpoisoned(self.status.unwritten.lock()).keys().copied().collect();
+        let pending = unpoisoned(self.status.unwritten.lock()).clone();
+        let pages: Vec<u64> = pending.keys().copied().collect();
         for group in pages.chunk_by(|one, other| one / GROUP == other / GROUP) {
             let (first, last) = (group[0], group[group.len() - 1]);
             let mut sums = vec![0; (last - first + 1) as usize * CHECKSUM];
             self.read_checksums(first, &mut sums)?;
             self.writable()?.write(checksum_at(first), &sums)?;
         }
-        unpoisoned(self.status.unwritten.lock()).clear();
+        unpoisoned(self.status.unwritten.lock()).retain(|page, sum| pending.get(page) != Some(sum));
         Ok(())
     }
 

@@ -294,3 +294,63 @@ fn scans_that_seek_past_hidden_pairs_match_a_model_in_old_and_new_views() {
         }
     }
 }
+
+/// A disk on which a reader scans a tree whenever checksums are written.
+#[derive(Default)]
+struct ReadDuringFsync {
+    disk: Disk,
+    tree: Mutex<std::sync::Weak<Tree>>,
+    /// A view that ends during the next commit. redb then frees its pages in an extra commit, after which readers write pages back.
+    older: Mutex<Option<Arc<Tree>>>,
+}
+
+impl std::fmt::Debug for ReadDuringFsync {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ReadDuringFsync")
+    }
+}
+
+impl StorageBackend for ReadDuringFsync {
+    fn len(&self) -> Result<u64, BackendError> {
+        self.disk.len()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        self.disk.read(offset, out)
+    }
+
+    fn set_len(&self, bytes: u64) -> Result<(), BackendError> {
+        self.disk.set_len(bytes)
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        let tree = self.tree.lock().unwrap().upgrade();
+        if let Some(tree) = tree.filter(|_| offset < PAGE as u64) {
+            tree.pairs(KeyRange::ALL).unwrap().for_each(|pair| drop(pair.unwrap()));
+        }
+        if data.len() == SECTOR {
+            self.older.lock().unwrap().take();
+        }
+        self.disk.write(offset, data)
+    }
+
+    fn sync_data(&self) -> Result<(), BackendError> {
+        self.disk.sync_data()
+    }
+}
+
+#[test]
+fn pages_that_a_reader_writes_back_while_the_file_grows_keep_their_checksums() {
+    let file = Arc::new(ReadDuringFsync::default());
+    let settings = Settings { cache_bytes: 64 << 10, recovers_quickly: true };
+    let mut tree = Arc::new(Tree::create(file.clone(), "store".into(), settings, &[]).unwrap());
+    for round in 0..12 {
+        *file.tree.lock().unwrap() = Arc::downgrade(&tree);
+        let changes = Vec::from_iter((0..100).map(|key| (vec![round, key].into(), Some(vec![key; 3_000].into()))));
+        let next = Arc::new(tree.apply(&changes).unwrap());
+        *file.older.lock().unwrap() = Some(std::mem::replace(&mut tree, next));
+    }
+    file.older.lock().unwrap().take();
+    let reopened = Tree::open(Disk::with(file.disk.state().durable.clone()), "store".into(), settings).unwrap();
+    assert_eq!(reopened.pairs(KeyRange::ALL).unwrap().collect::<Result<Vec<_>>>().unwrap().len(), 1_200);
+}
