@@ -254,7 +254,7 @@ fn reclaiming_follows_the_writes_and_a_crash_at_any_step_keeps_them() {
 fn a_long_view_enlarges_the_file_until_the_space_is_reclaimed() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
-    let size = || disk_bytes(&dir.path().join("store"));
+    let size = || disk_bytes(dir.path().join("store"));
     let overwrite = || {
         for _ in 0..12 {
             put(&store, pairs(0..16, 120_000));
