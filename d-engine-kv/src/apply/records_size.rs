@@ -14,6 +14,7 @@ use crate::history::deferred::Deferred;
 use crate::history::size::{PAIR_OVERHEAD, SURVEY_STEP_BYTES};
 use crate::store::long_records::LongRecords;
 use crate::store::scan::Scan;
+use crate::store::segments::Cuts;
 
 /// The saved size: `version u8 = 2 | revision u64 | bytes u64 | long records`, little-endian. Any other version causes a survey.
 const KEY: &[u8] = b"\x05size";
@@ -110,25 +111,37 @@ impl RecordsSize {
         (self.revision, self.bytes) = (book.revision, (self.bytes + added).saturating_sub(removed));
     }
 
-    /// Takes one step of the survey, if one is needed. Nothing may write meanwhile.
-    pub(crate) fn survey(&mut self, view: &dyn KvView, book: &Bookkeeping) -> Result<()> {
+    /// The lower bound of the user keys that the survey has yet to read.
+    pub(crate) fn unsurveyed(&self) -> Option<Bytes> {
+        self.surveyed
+            .as_ref()
+            .map(|last| if last.is_empty() { Bytes::new() } else { [&last[..], &[0]].concat().into() })
+    }
+
+    /// Takes one step of the survey, if one is needed, and returns boundaries for the count index. Nothing may write meanwhile.
+    pub(crate) fn survey(&mut self, view: &dyn KvView, book: &Bookkeeping) -> Result<Option<Cuts>> {
         if self.revision != book.revision {
             *self = Self::unknown(book);
         }
-        let Some(last) = &self.surveyed else { return Ok(()) };
-        let rest = StoreRange::of_keys(&[&last[..], &[0]].concat(), None);
+        let Some(start) = self.unsurveyed() else { return Ok(None) };
+        let rest = StoreRange::of_keys(&start, None);
+        let mut cuts = Cuts::from_key(start);
         let (mut scan, mut read) = (Scan::new(view, rest, Direction::Forward, usize::MAX), 0);
         self.surveyed = loop {
             // If this fails, the step's long records are counted again, which leaves the bounds valid.
             let Some((key, record)) = scan.next_pair()? else { break None };
             read += pair_bytes(&key, &record);
             self.long_records.add(&key[1..], record.len());
+            cuts.add(&key[1..]);
             if read >= SURVEY_STEP_BYTES && scan.must_fetch() {
                 break Some(user_key(&key));
             }
         };
         self.bytes += read;
-        Ok(())
+        if let Some(end) = self.unsurveyed() {
+            cuts.end_at(end);
+        }
+        Ok(Some(cuts))
     }
 
     /// The write that saves the size, unless it is unknown, a survey would take only one step, or it exceeds `value_len_max`.

@@ -23,6 +23,7 @@ use crate::history::retention::Retention;
 use crate::leases::clock::LeaseClock;
 use crate::shared::Shared;
 use crate::store::scan::Present;
+use crate::store::segments::Cuts;
 use crate::store::staging::{self, Stage};
 use crate::tables::{Jump, Tables};
 use crate::watch::stubs;
@@ -57,6 +58,14 @@ pub(crate) struct Live {
     cluster: Option<u128>,
     /// Whether the store is known to record `cluster`.
     is_labelled: bool,
+}
+
+/// What is known about the contents that have replaced those of the store.
+#[derive(Debug, Default)]
+pub(crate) struct Loaded {
+    pub(crate) book: Bookkeeping,
+    pub(crate) size: RecordsSize,
+    pub(crate) cuts: Cuts,
 }
 
 impl Applied for RwLock<Live> {
@@ -245,7 +254,7 @@ impl Writer {
     pub(crate) fn replace(
         &self,
         shared: &Shared,
-        install: impl FnOnce(Option<u128>) -> Result<(Bookkeeping, RecordsSize)>,
+        install: impl FnOnce(Option<u128>) -> Result<Loaded>,
         watch_history: impl FnOnce() -> Vec<Bytes>,
     ) -> Result<()> {
         let mut live = write_lock(&self.live);
@@ -253,11 +262,10 @@ impl Writer {
         let was_empty = shared.reads.book.now() == Bookkeeping::default();
         shared.app.interrupt_queries();
         shared.reads.paging.holds.interrupt();
-        let mut size = RecordsSize::default();
+        let mut loaded = Loaded::default();
         let install = || {
-            let (book, measured) = install(live.cluster)?;
-            size = measured;
-            Ok(book)
+            loaded = install(live.cluster)?;
+            Ok(loaded.book)
         };
         let installed = shared.reads.replace(install).inspect_err(|_| shared.show_stored_access());
         let is_refused = match &installed {
@@ -270,7 +278,7 @@ impl Writer {
             self.resume_if_unchanged(shared, &mut live);
         }
         let book = installed?;
-        self.replaced(shared, &mut live, book, size)?;
+        self.replaced(shared, &mut live, loaded)?;
         shared.watches.restore(&watch_history(), &book);
         Ok(())
     }
@@ -294,12 +302,13 @@ impl Writer {
         shared.reads.paging.holds.interrupt();
         shared.app.interrupt_queries();
         let emptied = || shared.store.replace_all(&mut std::iter::empty()).map(|()| Bookkeeping::default());
-        let book = shared.reads.replace(emptied)?;
-        self.replaced(shared, &mut live, book, RecordsSize::default())
+        shared.reads.replace(emptied)?;
+        self.replaced(shared, &mut live, Loaded::default())
     }
 
     /// Reloads the in-memory state after the store's contents have been replaced.
-    fn replaced(&self, shared: &Shared, live: &mut Live, book: Bookkeeping, size: RecordsSize) -> Result<()> {
+    fn replaced(&self, shared: &Shared, live: &mut Live, loaded: Loaded) -> Result<()> {
+        let Loaded { book, size, cuts } = loaded;
         live.stale = true;
         live.is_labelled = false;
         live.saved_history.clear();
@@ -314,6 +323,7 @@ impl Writer {
         if let Some(current) = &self.records_size {
             *lock(current) = size;
         }
+        shared.reads.count_index.cut(&cuts, &book, live.tables.settings.history.is_some());
         live.retention = Retention::new(live.tables.settings.history, book.revision, &shared.reads.paging.holds);
         self.show_counts(shared, live);
         live.stale = false;

@@ -22,6 +22,7 @@
 //! | `0x03` + number | the watch history, saved across a restart; not part of the replicated state |
 //! | `0x04` + revision | the keys that it changed, and the replaced records that are inline (`revision_list.rs`) |
 //! | `0x05 "cluster"` | the cluster that the state belongs to (`cluster_label.rs`); not part of the replicated state |
+//! | `0x05 "counts"` | the count index at the last flush (`count.rs`); not part of the replicated state |
 //! | `0x05 "size"` | the size of the records at the last clean shutdown (`records_size.rs`); not part of the replicated state |
 //! | `0x05 "staged/"` + number | a value of an entry that exceeds the memory budget (`staging.rs`); not part of the replicated state |
 //! | `0xff` + … | the parts of pairs that exceed the store's limits (`overflow/area.rs`); hidden from all other modules |

@@ -1,7 +1,8 @@
 //! Counts the keys of a range in a store that cannot do so itself.
 //!
-//! The writer keeps [`Segments`] current in memory, and ticks split those that have grown. That reads each new key once, and every
-//! key after a restart, so it begins only when counts are expected.
+//! The writer keeps [`Segments`] current in memory, and ticks split those that have grown. That reads each new key once, so it begins
+//! only when counts are expected. A start adds no reads: a flush saves the segments, and after a crash or a snapshot they come from
+//! the pass that measures the records.
 
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -10,14 +11,17 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use d_engine_core::sync::lock;
-use d_engine_core::{Direction, KeyRange, KvStore, KvView, Result};
+use d_engine_core::{Direction, KeyRange, KvStore, KvView, Result, WriteBatch};
 
 use crate::format::layout::{Bookkeeping, StoreRange};
 use crate::history::change::Change;
 use crate::history::deferred::Deferred;
 use crate::store::scan::read_view;
-use crate::store::segments::{Segments, TARGET_KEYS_MIN};
+use crate::store::segments::{Cuts, Segments, TARGET_KEYS_MIN};
 
+/// The saved index: `version u8 = 1 | revision u64 | segments`, little-endian. Any other version is rebuilt.
+const KEY: &[u8] = b"\x05counts";
+const FORMAT_VERSION: u8 = 1;
 /// A reader takes its version as soon as it has opened its view, so a few are enough.
 const VERSIONS_MAX: usize = 8;
 /// Writes wait for the splits that a tick owes. They follow the writes of about as many keys as they read.
@@ -49,16 +53,34 @@ struct Version {
 }
 
 impl CountIndex {
-    pub(crate) fn new(store: &dyn KvStore) -> Self {
+    /// Resumes from the saved index if it describes this state. An outdated one still shows that counts are expected.
+    pub(crate) fn open(store: &dyn KvStore, book: &Bookkeeping) -> Self {
         // No key is empty, so no pending deletion affects this range.
         let range = StoreRange::of_keys(b"", Some(b"\0"));
         let counted = read_view(store, |view| Ok(view.count_keys(range.behind(None, Direction::Forward))));
+        let is_needed = !matches!(counted, Ok(Some(_)));
+        let saved = if is_needed { store.get(KEY).ok().flatten() } else { None };
+        let decode = |saved: &Bytes| Segments::decode(saved.strip_prefix(&header(book.revision)[..])?, book.keys);
+        let version = saved.as_ref().and_then(decode).map(|segments| Version::new(book.revision, segments));
         Self {
-            is_needed: !matches!(counted, Ok(Some(_))),
-            is_enabled: AtomicBool::new(false),
+            is_needed,
+            is_enabled: AtomicBool::new(saved.is_some()),
             created: AtomicU64::new(0),
-            state: Mutex::default(),
+            state: Mutex::new(State { generation: 0, versions: version.into_iter().collect() }),
         }
+    }
+
+    /// The write that saves the index, unless it is disabled, is too small to be used, or exceeds `value_len_max`.
+    pub(crate) fn to_batch(&self, book: &Bookkeeping, value_len_max: usize) -> Option<WriteBatch> {
+        let segments = self.current(book).filter(|segments| segments.len() > 2)?;
+        let mut saved = header(book.revision);
+        segments.encode(&mut saved);
+        if saved.len() > value_len_max {
+            return None;
+        }
+        let mut batch = WriteBatch::new();
+        batch.put(KEY, saved);
+        Some(batch)
     }
 
     /// Enables the index after a large count. A count of all keys is cheap without it.
@@ -112,12 +134,13 @@ impl CountIndex {
     /// can show the batch before the write returns.
     pub(crate) fn before_write(&self, current: &Segments, revision: u64, changes: &[Change], deferred: &[Deferred]) {
         let mut changed = None;
+        let mut created = 0;
         for change in changes.iter().filter(|change| change.record.is_some() != change.prev.is_some()) {
             let growth = if change.record.is_some() { 1 } else { -1 };
             changed.get_or_insert_with(|| current.clone()).add(&change.key[1..], growth);
+            created += u64::from(change.record.is_some());
         }
-        let created = changes.iter().filter(|change| change.prev.is_none()).count();
-        self.created.fetch_add(created as u64, Ordering::Relaxed);
+        self.created.fetch_add(created, Ordering::Relaxed);
         // Last, because they may have deleted keys that the changes created.
         for deletion in deferred {
             changed.get_or_insert_with(|| current.clone()).subtract(&deletion.tally);
@@ -138,14 +161,30 @@ impl CountIndex {
         self.created.swap(0, Ordering::Relaxed).div_ceil(TARGET_KEYS_MIN).min(OWED_SPLITS_MAX)
     }
 
-    /// Splits a segment that is too large, and returns whether there was one. Nothing may write meanwhile.
-    pub(crate) fn split(&self, view: &dyn KvView, book: &Bookkeeping) -> Result<bool> {
+    /// Splits a segment that is too large, and returns whether there was one. Nothing may write meanwhile. A segment that starts at
+    /// `unsurveyed` is left to the survey.
+    pub(crate) fn split(&self, view: &dyn KvView, book: &Bookkeeping, unsurveyed: Option<&[u8]>) -> Result<bool> {
         let Some(current) = self.current(book) else { return Ok(false) };
-        let Some(segments) = current.split(view)? else { return Ok(false) };
+        let Some(segments) = current.split(view, unsurveyed)? else { return Ok(false) };
+        self.refine(segments);
+        Ok(true)
+    }
+
+    /// Uses the boundaries that another pass over the writer's state has found. In a store with history, a pass over all keys enables
+    /// the index, since it requires no further read.
+    pub(crate) fn cut(&self, cuts: &Cuts, book: &Bookkeeping, has_history: bool) {
+        if has_history && cuts.starts_at_first_key() {
+            self.enable();
+        }
+        if let Some(segments) = self.current(book).and_then(|current| current.cut(cuts)) {
+            self.refine(segments);
+        }
+    }
+
+    fn refine(&self, segments: Segments) {
         if let Some(newest) = lock(&self.state).versions.back_mut() {
             newest.segments = Arc::new(segments);
         }
-        Ok(true)
     }
 
     /// Lets `replace` replace the store's contents. A view that is opened meanwhile may show either state, so it finds no segments.
@@ -155,6 +194,10 @@ impl CountIndex {
         lock(&self.state).generation += 1;
         result
     }
+}
+
+fn header(revision: u64) -> Vec<u8> {
+    [&[FORMAT_VERSION][..], &revision.to_le_bytes()].concat()
 }
 
 impl Version {

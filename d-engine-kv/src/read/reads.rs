@@ -28,7 +28,7 @@ pub(crate) struct Reads {
 
 impl Reads {
     pub(crate) fn new(store: Arc<SweptStore>, book: Bookkeeping) -> Self {
-        let count_index = CountIndex::new(&*store);
+        let count_index = CountIndex::open(&*store, &book);
         Self { store, book: BookkeepingCache::new(book), paging: Paging::default(), count_index }
     }
 

@@ -27,12 +27,14 @@ use sha2::{Digest, Sha256};
 
 use crate::access::Access;
 use crate::apply::records_size::RecordsSize;
+use crate::apply::writer::Loaded;
 use crate::format::cluster_label;
 use crate::format::layout::{BOOKKEEPING_KEY, Bookkeeping, Place, is_user_key};
 use crate::format::record::Record;
 use crate::history::{past, replicated};
 use crate::snapshot::search::count_user_keys;
 use crate::snapshot::sparing::Sparing;
+use crate::store::segments::Cuts;
 use crate::tables::Tables;
 use crate::watch::{History, snapshot_history};
 
@@ -82,9 +84,8 @@ pub(crate) fn write(
 #[derive(Debug)]
 pub(crate) struct Verified {
     file: File,
-    book: Bookkeeping,
     pub(crate) access: Access,
-    size: RecordsSize,
+    loaded: Loaded,
 }
 
 impl Verified {
@@ -106,18 +107,14 @@ impl Verified {
         check_identity(metadata, path, header, digest.take())?;
         content.check()?;
         let book = Bookkeeping { last_applied: header.last_included, revision: header.revision, keys: content.keys };
-        Ok(Self { file, book, access: content.tables.access, size: content.size.at(book.revision) })
+        let loaded = Loaded { book, size: content.size.at(book.revision), cuts: content.cuts };
+        Ok(Self { file, access: content.tables.access, loaded })
     }
 
-    /// Replaces everything in `store`, atomically, and returns the bookkeeping and the size of what is now in it.
-    pub(crate) fn install(
-        mut self,
-        store: &dyn KvStore,
-        cluster: Option<u128>,
-        is_durable: bool,
-    ) -> Result<(Bookkeeping, RecordsSize)> {
+    /// Replaces everything in `store`, atomically.
+    pub(crate) fn install(mut self, store: &dyn KvStore, cluster: Option<u128>, is_durable: bool) -> Result<Loaded> {
         self.file.seek(SeekFrom::Start(0)).map_err(|source| Error::io("rewinding the snapshot file", source))?;
-        let mut pairs = stored_pairs(SnapshotReader::new(&self.file)?.without_digest(), self.book, cluster);
+        let mut pairs = stored_pairs(SnapshotReader::new(&self.file)?.without_digest(), self.loaded.book, cluster);
         if !is_durable {
             store.replace_all_unflushed(&mut pairs)?;
         } else if store.memory_bytes() > Some(INSTALL_IN_PLACE_BYTES) {
@@ -125,11 +122,11 @@ impl Verified {
         } else {
             store.replace_all(&mut pairs)?;
         }
-        Ok((self.book, self.size))
+        Ok(self.loaded)
     }
 }
 
-/// Loads a snapshot into an empty store, reading and hashing it once, and returns its bookkeeping and size.
+/// Loads a snapshot into an empty store, reading and hashing it once.
 ///
 /// The checks of [`Verified::open`] end before the pairs do, so a failed check aborts the replacement. `verified` is called after
 /// them, before any key is readable.
@@ -140,7 +137,7 @@ pub(crate) fn load(
     cluster: Option<u128>,
     is_durable: bool,
     verified: impl Fn(&Access),
-) -> Result<(Bookkeeping, RecordsSize)> {
+) -> Result<Loaded> {
     let (file, digest) = (open_file(metadata, path)?, RefCell::default());
     // The bookkeeping record precedes the keys that it counts.
     let keys = count_user_keys(&file).map_err(named(path))?;
@@ -167,7 +164,7 @@ pub(crate) fn load(
         store.replace_all_unflushed(&mut pairs)?;
     }
     drop(pairs);
-    Ok((book, content.size.at(book.revision)))
+    Ok(Loaded { book, size: content.size.at(book.revision), cuts: content.cuts })
 }
 
 /// Opens a snapshot, and checks its length.
@@ -249,6 +246,7 @@ pub(crate) struct Content {
     pub(crate) tables: Tables,
     pub(crate) keys: u64,
     size: RecordsSize,
+    cuts: Cuts,
     /// Keys with a lease, by lease.
     leased: BTreeMap<u64, u64>,
 }
@@ -262,6 +260,7 @@ impl Content {
             };
         }
         self.size.add(key, &value);
+        self.cuts.add(&key[1..]);
         let record = Record::decode(value)?;
         self.keys += 1;
         if record.lease != 0 {

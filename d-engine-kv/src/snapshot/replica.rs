@@ -8,7 +8,7 @@ use d_engine_core::{Error, LogId, Result, SnapshotChecksum, SnapshotMetadata};
 
 use crate::access::Access;
 use crate::apply::records_size::RecordsSize;
-use crate::apply::writer::Writer;
+use crate::apply::writer::{Loaded, Writer};
 use crate::format::layout::Bookkeeping;
 use crate::shared::Shared;
 use crate::snapshot::{checkpoint, portable};
@@ -67,8 +67,11 @@ pub(crate) fn install(
             show(&verified.access);
             verified.install(&*shared.store, cluster, is_durable)
         }
-        (None, Some(dir)) => checkpoint::install(metadata, dir, &*shared.store, cluster, show)
-            .map(|book| (book, RecordsSize::unknown(&book))),
+        (None, Some(dir)) => checkpoint::install(metadata, dir, &*shared.store, cluster, show).map(|book| Loaded {
+            book,
+            size: RecordsSize::unknown(&book),
+            ..Loaded::default()
+        }),
         (None, None) => portable::load(metadata, path, &*shared.store, cluster, is_durable, show),
     };
     writer.replace(shared, install, || snapshot_history::load(path))

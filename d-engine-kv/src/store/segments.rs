@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use d_engine_core::{Direction, KvView, Result};
+use d_engine_core::{Direction, KvView, Reader, Result};
 
 use crate::format::layout::StoreRange;
 use crate::store::scan::Scan;
@@ -33,6 +33,19 @@ pub(crate) struct Segments {
 /// How many keys a large deletion removes from each segment that it touches.
 #[derive(Debug, Default)]
 pub(crate) struct Tally(Vec<(usize, u64)>);
+
+/// Boundaries for new segments, collected from consecutive user keys.
+#[derive(Debug, Default)]
+pub(crate) struct Cuts {
+    /// The lower bound of the first key.
+    start: Bytes,
+    /// The number of keys before each boundary and after the previous one, and the boundary.
+    ends: Vec<(u64, Bytes)>,
+    /// The keys after the last boundary.
+    count: u64,
+    /// The last key of a full segment, until the next key arrives.
+    last: Vec<u8>,
+}
 
 impl Segments {
     /// A single segment with all keys of the store.
@@ -100,16 +113,30 @@ impl Segments {
         }
     }
 
-    /// Splits the first keys off a segment of more than twice the target, if there is one, and merges small neighbours.
-    pub(crate) fn split(&self, view: &dyn KvView) -> Result<Option<Self>> {
-        let segments = (STARTS_BYTES / self.start_len_max).clamp(1, SEGMENTS);
-        let target = TARGET_KEYS_MIN.max(self.counts.iter().sum::<u64>() / segments as u64);
-        let Some(place) = self.counts.iter().position(|count| *count > 2 * target) else { return Ok(None) };
-        let Some((moved, rest_start)) = first_keys(view, self.range(place))? else { return Ok(None) };
-        let mut parts: Vec<_> = self.starts.iter().zip(self.counts.iter().copied()).collect();
-        parts[place].1 = moved;
-        parts.insert(place + 1, (&rest_start, self.counts[place] - moved));
+    /// Splits the first keys off a segment of more than twice the target, if there is one. It skips the one that starts at `except`.
+    pub(crate) fn split(&self, view: &dyn KvView, except: Option<&[u8]>) -> Result<Option<Self>> {
+        let target = self.target(self.start_len_max);
+        let is_due = |&place: &usize| self.counts[place] > 2 * target && Some(&self.starts[place][..]) != except;
+        let Some(place) = (0..self.len()).find(is_due) else { return Ok(None) };
+        let ends = Vec::from_iter(first_keys(view, self.range(place))?);
+        Ok(self.cut(&Cuts { ends, ..Cuts::from_key(self.starts[place].clone()) }))
+    }
 
+    /// Divides the segment that starts where `cuts` do, and merges small neighbours. Returns `None` if no such segment contains them.
+    pub(crate) fn cut(&self, cuts: &Cuts) -> Option<Self> {
+        let place = self.starts.binary_search(&cuts.start).ok()?;
+        let (_, last_end) = cuts.ends.last()?;
+        if self.place(last_end) != place {
+            return None;
+        }
+        let moved = cuts.ends.iter().map(|(count, _)| *count);
+        let rest = self.counts[place].checked_sub(moved.clone().sum())?;
+        let ends = cuts.ends.iter().map(|(_, end)| end);
+        let start_len_max = ends.clone().map(Bytes::len).fold(self.start_len_max, usize::max);
+        let mut parts: Vec<_> = self.starts.iter().zip(self.counts.iter().copied()).collect();
+        parts.splice(place..=place, [&cuts.start].into_iter().chain(ends).zip(moved.chain([rest])));
+
+        let target = self.target(start_len_max);
         let mut starts = Vec::with_capacity(parts.len());
         let mut counts: Vec<u64> = Vec::with_capacity(parts.len());
         for (start, count) in parts {
@@ -121,7 +148,41 @@ impl Segments {
                 }
             }
         }
-        Ok(Some(Self { starts: starts.into(), counts, start_len_max: self.start_len_max.max(rest_start.len()) }))
+        Some(Self { starts: starts.into(), counts, start_len_max })
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.counts.len()
+    }
+
+    /// Appends `count u64 | start length u32 | start` for each segment, little-endian.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        for (start, count) in self.starts.iter().zip(&self.counts) {
+            out.extend(count.to_le_bytes());
+            out.extend((start.len() as u32).to_le_bytes());
+            out.extend_from_slice(start);
+        }
+    }
+
+    /// Returns `None` unless the bytes describe a store with this many keys.
+    pub(crate) fn decode(bytes: &[u8], keys: u64) -> Option<Self> {
+        let mut reader = Reader::new(bytes, "saved count index");
+        let mut starts = Vec::new();
+        let mut counts = Vec::new();
+        while !reader.rest().is_empty() {
+            counts.push(reader.u64().ok()?);
+            starts.push(Bytes::copy_from_slice(reader.bytes().ok()?));
+        }
+        let is_ordered = starts.first()?.is_empty() && starts.is_sorted_by(|left, right| left < right);
+        let total = counts.iter().copied().try_fold(0, u64::checked_add)?;
+        let start_len_max = starts.iter().map(Bytes::len).fold(1, usize::max);
+        (is_ordered && total == keys).then(|| Self { starts: starts.into(), counts, start_len_max })
+    }
+
+    /// The number of keys that a segment should have.
+    fn target(&self, start_len_max: usize) -> u64 {
+        let segments = (STARTS_BYTES / start_len_max).clamp(1, SEGMENTS);
+        TARGET_KEYS_MIN.max(self.counts.iter().sum::<u64>() / segments as u64)
     }
 
     fn overlapping(&self, range: &StoreRange) -> Range<usize> {
@@ -141,6 +202,40 @@ impl Segments {
     }
 }
 
+impl Cuts {
+    pub(crate) fn from_key(start: Bytes) -> Self {
+        Self { start, ..Self::default() }
+    }
+
+    pub(crate) fn starts_at_first_key(&self) -> bool {
+        self.start.is_empty()
+    }
+
+    /// Counts the next user key.
+    pub(crate) fn add(&mut self, key: &[u8]) {
+        if self.count == TARGET_KEYS_MIN
+            && let Some(end) = separator(&self.last, key)
+        {
+            self.end_at(end);
+        }
+        self.count += 1;
+        if self.count == TARGET_KEYS_MIN {
+            key.clone_into(&mut self.last);
+        }
+    }
+
+    /// Adds a boundary, which must follow the last key and must not follow the next one.
+    pub(crate) fn end_at(&mut self, end: Bytes) {
+        self.ends.push((std::mem::take(&mut self.count), end));
+    }
+}
+
+/// The shortest prefix of `key` that follows `last`. It is a copy, because a scanned key may share its allocation with values.
+fn separator(last: &[u8], key: &[u8]) -> Option<Bytes> {
+    let common = last.iter().zip(key).take_while(|(left, right)| left == right).count();
+    key.get(..=common).map(Bytes::copy_from_slice)
+}
+
 /// Reads the first keys of a range. Returns their number, and the shortest user key that separates them from the rest.
 fn first_keys(view: &dyn KvView, range: StoreRange) -> Result<Option<(u64, Bytes)>> {
     let mut scan = Scan::new(view, range, Direction::Forward, TARGET_KEYS_MIN as usize + 1);
@@ -151,9 +246,7 @@ fn first_keys(view: &dyn KvView, range: StoreRange) -> Result<Option<(u64, Bytes
         count += 1;
         bytes += key.len() + record.len();
         if count == TARGET_KEYS_MIN || bytes >= SPLIT_BYTES && scan.must_fetch() {
-            let common = last.iter().zip(&key).take_while(|(left, right)| left == right).count();
-            // A copy, because a scanned key may share its allocation with values.
-            return Ok(key.get(1..=common).map(|start| (count, Bytes::copy_from_slice(start))));
+            return Ok(separator(&last[1..], &key[1..]).map(|start| (count, start)));
         }
         last = key;
     }

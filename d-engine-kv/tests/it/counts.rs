@@ -42,7 +42,10 @@ fn counts_match_those_of_a_store_that_can_count() {
             } else {
                 assert_eq!(run(&tested, &chunk), expected, "round {round}");
             }
-            if round == 30 {
+            if round == 22 {
+                tested.flush().unwrap();
+            }
+            if round == 22 || round == 30 {
                 tested = open();
             }
             let mut any_range = || counted(random.usize(..NUMBERS * 2 / 3), random.usize(NUMBERS / 3..NUMBERS + 500));
@@ -117,23 +120,83 @@ fn the_index_keeps_up_with_a_load_that_leaves_no_spare_time() {
         run(&machine, chunk);
         machine.leadership(false, Duration::ZERO);
     }
-    store.hooks.pairs.store(0, Ordering::Relaxed);
-    assert_eq!(count(&machine, counted(7_000, 23_000)), 16_000);
-    store.hooks.expect_few_pairs();
+    assert_is_indexed(&machine, &store, 16_000);
 }
 
 #[test]
-fn after_a_restart_only_the_first_large_count_scans_its_range() {
+fn the_first_count_after_a_clean_restart_or_a_snapshot_reads_only_the_ends_of_its_range() {
     let store = store();
-    filled(&store).flush().unwrap();
+    let source = filled(&store);
+    source.flush().unwrap();
+    assert_is_indexed(&machine_on(store.clone()), &store, 16_000);
+
+    let dir = tempfile::tempdir().unwrap();
+    let metadata = snapshot(&source, dir.path());
+    for earlier in [vec![], vec![put("old", "v")]] {
+        let store = self::store();
+        let machine = machine_on(store.clone());
+        run(&machine, &earlier);
+        install(&machine, &metadata, dir.path()).unwrap();
+        assert_is_indexed(&machine, &store, 16_000);
+    }
+}
+
+#[test]
+fn after_a_crash_the_index_is_rebuilt_without_further_reads() {
+    let scans = [None, Some(0)].map(|keep_ms| {
+        let store = store();
+        let crashed = machine_on(store.clone());
+        run(&crashed, &Vec::from_iter((0..KEYS).map(|number| put(&key(number), &"v".repeat(100)))));
+        run(&crashed, &[KvCommand::HistoryLimit { keep_ms }]);
+        let machine = machine_on(store.clone());
+        store.hooks.scans.store(0, Ordering::Relaxed);
+        // Keys change on both sides of the survey.
+        machine.leadership(false, Duration::ZERO);
+        run(&machine, &[delete(&key(1)), delete(&key(7_001)), delete(&key(22_000))]);
+        settle(&machine);
+        if keep_ms.is_some() {
+            assert_is_indexed(&machine, &store, 15_998);
+        }
+        store.hooks.scans.load(Ordering::Relaxed)
+    });
+    // The history itself is measured too. Each of 29 splits would take four scans.
+    assert!(scans[1] < scans[0] + 10, "{scans:?}");
+}
+
+#[test]
+fn a_saved_index_of_version_1_is_used_only_if_it_describes_the_state() {
+    let store = store();
+    let revision = revision(&filled(&store));
+    let open = |version: u8, revision: u64, counts: [u64; 4]| {
+        let mut saved = [&[version][..], &revision.to_le_bytes()].concat();
+        for (count, start) in counts.iter().zip(["\0\0\0\0", "\x04\0\0\0k/06", "\x04\0\0\0k/08", "\x04\0\0\0k/23"]) {
+            saved.extend(count.to_le_bytes());
+            saved.extend(start.as_bytes());
+        }
+        let mut batch = WriteBatch::new();
+        batch.put(&b"\x05counts"[..], saved);
+        store.write(batch).unwrap();
+        machine_on(store.clone())
+    };
+    assert_is_indexed(&open(1, revision, [6_000, 2_000, 15_000, 7_000]), &store, 16_000);
+    for (version, revision, last) in [(2, revision, 8_000), (1, revision - 1, 8_000), (1, revision, 7_000)] {
+        assert_eq!(count(&open(version, revision, [6_000, 2_000, 14_000, last]), counted(7_000, 23_000)), 16_000);
+    }
+}
+
+#[test]
+fn without_history_there_is_no_index_until_the_first_large_count() {
+    let store = store();
     let machine = machine_on(store.clone());
+    run(&machine, &Vec::from_iter((0..KEYS).map(|number| put(&key(number), "v"))));
+    settle(&machine);
+    machine.flush().unwrap();
+    assert_eq!(store.get(b"\x05counts").unwrap(), None);
     assert_eq!(count(&machine, counted(10, KEYS)), KEYS as u64 - 10);
     store.hooks.expect_few_pairs();
     assert_eq!(count(&machine, counted(5_000, 20_000)), 15_000);
     settle(&machine);
-    store.hooks.pairs.store(0, Ordering::Relaxed);
-    assert_eq!(count(&machine, counted(7_000, 23_000)), 16_000);
-    store.hooks.expect_few_pairs();
+    assert_is_indexed(&machine, &store, 16_000);
 }
 
 #[test]
@@ -174,6 +237,13 @@ fn long_keys_with_a_common_prefix_are_counted() {
         range.span = KeySpan::new(long(start), Some(long(4_900).into()));
         assert_eq!(count(&machine, range), 4_900 - start as u64);
     }
+}
+
+#[track_caller]
+fn assert_is_indexed(machine: &KvStateMachine, store: &HookedStore<Probe>, expected: u64) {
+    store.hooks.pairs.store(0, Ordering::Relaxed);
+    assert_eq!(count(machine, counted(7_000, 23_000)), expected);
+    store.hooks.expect_few_pairs();
 }
 
 fn store() -> HookedStore<Probe> {

@@ -17,7 +17,7 @@ impl Writer {
         // Some released versions cannot open a store with pending deletions or staged values. Only a shortage leaves deletions pending.
         while self.sweep(shared, &|| true)? {}
         self.save_watch_history(shared);
-        self.save_records_size(shared);
+        self.save_figures(shared);
         shared.store.flush()
     }
 
@@ -61,8 +61,9 @@ impl Writer {
         let live = read_lock(&self.live);
         let mut size = lock(size);
         let is_settled = !live.stale && !shared.store.is_sweeping();
-        if is_settled {
-            size.survey(&Present(&*shared.store), &shared.reads.book.now())?;
+        let book = shared.reads.book.now();
+        if is_settled && let Some(cuts) = size.survey(&Present(&*shared.store), &book)? {
+            shared.reads.count_index.cut(&cuts, &book, live.tables.settings.history.is_some());
         }
         let records = size.bytes().filter(|_| is_settled && live.retention.is_measured());
         *lock(&self.disk_data_bytes) = records.map(|bytes| bytes + live.retention.bytes());
@@ -78,7 +79,8 @@ impl Writer {
         }
         let book = shared.reads.book.now();
         let mut owed = shared.reads.count_index.take_owed_splits();
-        while shared.reads.count_index.split(&Present(&*shared.store), &book)? {
+        let unsurveyed = self.records_size.as_ref().and_then(|size| lock(size).unsurveyed());
+        while shared.reads.count_index.split(&Present(&*shared.store), &book, unsurveyed.as_deref())? {
             owed = owed.saturating_sub(1);
             if owed == 0 && !has_time() {
                 return Ok(true);
@@ -99,11 +101,14 @@ impl Writer {
         }
     }
 
-    /// Saves the size of the records. After an error, the next start measures them.
-    fn save_records_size(&self, shared: &Shared) {
+    /// Saves the size of the records and the count index. After an error, the next start measures them.
+    fn save_figures(&self, shared: &Shared) {
         let live = write_lock(&self.live);
-        let size = self.records_size.as_ref().filter(|_| !live.stale);
-        if let Some(batch) = size.and_then(|size| lock(size).to_batch(shared.store.store_limits().value_bytes())) {
+        let Some(size) = self.records_size.as_ref().filter(|_| !live.stale) else { return };
+        let len_max = shared.store.store_limits().value_bytes();
+        let batches =
+            [lock(size).to_batch(len_max), shared.reads.count_index.to_batch(&shared.reads.book.now(), len_max)];
+        for batch in batches.into_iter().flatten() {
             let _ = shared.store.write(batch);
         }
     }
