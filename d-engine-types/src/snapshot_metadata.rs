@@ -9,7 +9,7 @@ use crate::codec::{seal, unseal};
 use crate::{LogId, Membership, Result};
 
 /// The engine's metadata for a snapshot, stored in a file next to it.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Eq, Default)]
 #[non_exhaustive]
 pub struct SnapshotMetadata {
     /// The last entry whose effects are in the snapshot.
@@ -26,6 +26,23 @@ pub struct SnapshotMetadata {
     pub group: u64,
     /// Whether the snapshot is a directory. Its `size` then includes the node's own bookkeeping, so a state machine must not check it.
     pub is_directory: bool,
+    /// Whether `checksum` matched the SHA-256 of the file while the node received it. A state machine need not hash it again, if its
+    /// format detects damage since then, for example with a CRC of each block. This field is not stored, sent or compared.
+    pub is_checksum_verified: bool,
+}
+
+impl PartialEq for SnapshotMetadata {
+    fn eq(&self, other: &Self) -> bool {
+        let Self { last_included, membership, checksum, size, cluster, group, is_directory, is_checksum_verified: _ } =
+            self;
+        *last_included == other.last_included
+            && *membership == other.membership
+            && *checksum == other.checksum
+            && *size == other.size
+            && *cluster == other.cluster
+            && *group == other.group
+            && *is_directory == other.is_directory
+    }
 }
 
 const VERSION: u8 = 1;
@@ -36,7 +53,7 @@ impl SnapshotMetadata {
     /// Creates the metadata for a snapshot file.
     pub fn new(last_included: LogId, membership: Membership, checksum: SnapshotChecksum, size: u64) -> Self {
         let cluster = membership.cluster;
-        Self { last_included, membership, checksum, size, cluster, group: 0, is_directory: false }
+        Self { last_included, membership, checksum, size, cluster, ..Self::default() }
     }
 
     /// Encodes the value with a version and a checksum.
@@ -77,6 +94,7 @@ impl SnapshotMetadata {
             cluster,
             group,
             is_directory,
+            is_checksum_verified: false,
         })
     }
 }
@@ -141,6 +159,13 @@ mod tests {
         let bytes = directory.encode();
         assert_eq!(bytes[4..], [&[2], &metadata().encode()[5..]].concat());
         assert_eq!(SnapshotMetadata::decode(&bytes).unwrap(), directory);
+    }
+
+    #[test]
+    fn a_verified_checksum_is_neither_stored_nor_compared() {
+        let verified = SnapshotMetadata { is_checksum_verified: true, ..metadata() };
+        assert!(!SnapshotMetadata::decode(&verified.encode()).unwrap().is_checksum_verified);
+        assert_eq!(verified, metadata());
     }
 
     #[test]

@@ -95,7 +95,8 @@ impl Verified {
     /// `Corrupt` for damage, `Invalid` for a snapshot of another entry than the metadata's, `Unsupported` for one that a
     /// newer version wrote, `Io`.
     pub(crate) fn open(metadata: &SnapshotMetadata, path: &Path) -> Result<Self> {
-        let (file, digest) = (open_file(metadata, path)?, RefCell::default());
+        let file = open_file(metadata, path)?;
+        let digest = new_digest(metadata);
         let mut reader = SnapshotReader::new(ChecksumReader { input: &file, digest: &digest })
             .map_err(named(path))?
             .without_digest();
@@ -126,7 +127,7 @@ impl Verified {
     }
 }
 
-/// Loads a snapshot into an empty store, reading and hashing it once.
+/// Loads a snapshot into an empty store, reading it once.
 ///
 /// The checks of [`Verified::open`] end before the pairs do, so a failed check aborts the replacement. `verified` is called after
 /// them, before any key is readable.
@@ -138,7 +139,8 @@ pub(crate) fn load(
     is_durable: bool,
     verified: impl Fn(&Access),
 ) -> Result<Loaded> {
-    let (file, digest) = (open_file(metadata, path)?, RefCell::default());
+    let file = open_file(metadata, path)?;
+    let digest = new_digest(metadata);
     // The bookkeeping record precedes the keys that it counts.
     let keys = count_user_keys(&file).map_err(named(path))?;
     let input = ChecksumReader { input: &file, digest: &digest };
@@ -182,10 +184,20 @@ fn open_file(metadata: &SnapshotMetadata, path: &Path) -> Result<File> {
     Ok(file)
 }
 
+/// A file that the node has hashed is not hashed again. Its CRCs cover every byte, so they detect damage since then.
+fn new_digest(metadata: &SnapshotMetadata) -> RefCell<Option<Sha256>> {
+    RefCell::new((!metadata.is_checksum_verified).then(Sha256::new))
+}
+
 /// Checks that the file with this header and digest is the one that `metadata` describes.
-fn check_identity(metadata: &SnapshotMetadata, path: &Path, header: SnapshotHeader, digest: Sha256) -> Result<()> {
+fn check_identity(
+    metadata: &SnapshotMetadata,
+    path: &Path,
+    header: SnapshotHeader,
+    digest: Option<Sha256>,
+) -> Result<()> {
     let shown = path.display();
-    if digest.finalize()[..] != *metadata.checksum.as_ref() {
+    if digest.is_some_and(|digest| digest.finalize()[..] != *metadata.checksum.as_ref()) {
         return Err(Error::corrupt(format!("snapshot {shown}: checksum mismatch, expected {}", metadata.checksum)));
     }
     if header.last_included != metadata.last_included {
@@ -283,13 +295,15 @@ impl Content {
 /// Passes reads on and computes the checksum of every byte.
 struct ChecksumReader<'a> {
     input: &'a File,
-    digest: &'a RefCell<Sha256>,
+    digest: &'a RefCell<Option<Sha256>>,
 }
 
 impl Read for ChecksumReader<'_> {
     fn read(&mut self, out: &mut [u8]) -> std::io::Result<usize> {
         let n = self.input.read(out)?;
-        self.digest.borrow_mut().update(&out[..n]);
+        if let Some(digest) = &mut *self.digest.borrow_mut() {
+            digest.update(&out[..n]);
+        }
         Ok(n)
     }
 }

@@ -115,11 +115,15 @@ fn a_damaged_file_leaves_the_old_state() {
     }));
     for (number, bad) in bad_files.iter().enumerate() {
         fs::write(&path, bad).unwrap();
-        assert!(install(&target, &metadata, dir.path()).is_err(), "bad file {number}");
-        assert_eq!(state(&target), before, "bad file {number}");
-        let empty = machine();
-        assert!(install(&empty, &metadata, dir.path()).is_err(), "bad file {number}");
-        assert_eq!(state(&empty), state(&machine()), "bad file {number}");
+        for is_checksum_verified in [false, true] {
+            let mut metadata = metadata.clone();
+            metadata.is_checksum_verified = is_checksum_verified;
+            assert!(install(&target, &metadata, dir.path()).is_err(), "bad file {number}");
+            assert_eq!(state(&target), before, "bad file {number}");
+            let empty = machine();
+            assert!(install(&empty, &metadata, dir.path()).is_err(), "bad file {number}");
+            assert_eq!(state(&empty), state(&machine()), "bad file {number}");
+        }
     }
     fs::write(&path, &good).unwrap();
     let mut other = metadata.clone();

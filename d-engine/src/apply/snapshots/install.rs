@@ -22,9 +22,12 @@ impl Snapshots {
         let is_in_place = installs_in_place(self.machine.key_value_counts());
         self.machine.set_cluster(record.metadata.cluster);
         let job = self.files.installation(record.metadata.size, self.machine.key_value_counts());
+        let mut metadata = record.metadata.clone();
+        // A snapshot is marked only after it has matched the node's digest.
+        metadata.is_checksum_verified = !metadata.is_directory && metadata.checksum == record.digest;
         self.store.with_room(&job, || {
             let _loading = is_in_place.then(|| self.store.begin_loading());
-            self.runtime.block_on(install_snapshot(&*self.machine, &record.metadata, path))
+            self.runtime.block_on(install_snapshot(&*self.machine, &metadata, path))
         })?;
         self.store.installed(at);
         let installing_ms = milliseconds(begun.elapsed());
