@@ -13,9 +13,7 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::entry::RaftEntry;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};
 use openraft::{
@@ -241,7 +239,7 @@ impl RaftNetworkV2<Types> for Connection {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> std::result::Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> std::result::Result<AppendResult<Types>, RPCError<Types>> {
         self.node()?.append_entries(request).await.map_err(|error| unreachable(&error))
     }
 
@@ -252,10 +250,7 @@ impl RaftNetworkV2<Types> for Connection {
         _: RPCOption,
     ) -> BoxFuture<
         's,
-        std::result::Result<
-            BoxStream<'s, std::result::Result<StreamAppendResult<Types>, RPCError<Types>>>,
-            RPCError<Types>,
-        >,
+        std::result::Result<BoxStream<'s, std::result::Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
