@@ -30,6 +30,7 @@ pub mod local;
 pub mod manifest;
 mod reader;
 mod section;
+mod sha256;
 mod steady;
 mod writer;
 

@@ -10,12 +10,12 @@ use prost::Message;
 use sha2::{Digest as _, Sha256};
 
 use super::ReadError;
+use super::contents::HASH_LEN;
 use super::io_at::{chunks, read_at};
 use super::schema::{COMPACTION_KEYS, FIRST_REVISION, KEY_BUCKET, LEASE_BUCKET, Lease, META_BUCKET, Revision};
 use super::tree_reader::TreeReader;
 use crate::proto::mvccpb::KeyValue;
 
-const HASH_LEN: u64 = 32;
 /// The length of a database is a multiple of this, so the remainder says whether a hash follows it.
 const SECTOR_LEN: u64 = 512;
 

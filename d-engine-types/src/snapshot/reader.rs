@@ -3,15 +3,15 @@
 use std::io::Read;
 
 use bytes::Bytes;
-use sha2::{Digest, Sha256};
 
 use super::section::{KIND_FOOTER, Section};
+use super::sha256::Sha256;
 use super::{
     HEADER_LEN, RECORD_HEADER_LEN, SnapshotBlock, SnapshotFooter, SnapshotHeader, decode_trailer, read_array,
     read_up_to,
 };
 use crate::codec::Reader;
-use crate::{Error, Result, SnapshotChecksum};
+use crate::{Error, Result};
 
 /// An iterator over the records of a snapshot. It keeps one block in memory.
 ///
@@ -150,7 +150,7 @@ impl<R: Read> SnapshotReader<R> {
     /// Compares the footer with what was read, and checks that the input ends where the snapshot does.
     fn finish(&mut self, section: &Section) -> Result<()> {
         let footer = SnapshotFooter::decode(&section.body)?;
-        self.seen.digest = self.digest.take().map_or(footer.digest, |it| SnapshotChecksum::new(it.finalize().into()));
+        self.seen.digest = self.digest.take().map_or(footer.digest, Sha256::finish);
         if footer != self.seen {
             return Err(self.corrupt("the footer does not match the blocks"));
         }

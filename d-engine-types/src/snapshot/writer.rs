@@ -3,9 +3,8 @@
 use std::cmp::Ordering;
 use std::io::Write;
 
-use sha2::{Digest, Sha256};
-
 use super::section::{FLAG_LZ4, KIND_BLOCK, KIND_FOOTER, SECTION_HEADER_LEN, encode_header};
+use super::sha256::Sha256;
 use super::{
     BLOCK_LEN_MAX, HEADER_LEN, RECORD_HEADER_LEN, SnapshotBlock, SnapshotCompression, SnapshotFooter, SnapshotHeader,
     encode_trailer, write_all,
@@ -95,7 +94,7 @@ impl<W: Write> SnapshotWriter<W> {
         if self.body_records > 0 {
             self.finish_block()?;
         }
-        self.footer.digest = SnapshotChecksum::new(self.digest.finalize().into());
+        self.footer.digest = self.digest.finish();
         let body = self.footer.encode();
         let header = encode_header(KIND_FOOTER, 0, 0, body.len(), &body);
         write_all(&mut self.output, &header)?;
@@ -160,7 +159,7 @@ impl<W> ChecksumWriter<W> {
 
     /// Returns the output and the checksum of the written bytes.
     pub fn finish(self) -> (W, SnapshotChecksum) {
-        (self.output, SnapshotChecksum::new(self.digest.finalize().into()))
+        (self.output, self.digest.finish())
     }
 }
 
