@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::housekeeping;
 use super::local_snapshots;
+use super::long_view;
 use super::machine::Machine;
 use super::scripts;
 use super::site::Site;
@@ -100,6 +101,14 @@ pub(super) const ACCIDENTS: &[Accident] = &[
         ..PLAIN
     },
     Accident { name: "housekeeping", begin: All(housekeeping::read_copies), end: All(housekeeping::prune), ..PLAIN },
+    Accident {
+        name: "long-view",
+        begin: All(long_view::grow_file),
+        end: All(long_view::restart_on_copy),
+        needs_ballast: true,
+        needs_local_snapshots: true,
+        ..PLAIN
+    },
     Accident { name: "removed-address", begin: All(scripts::write_past_removed_node), ..PLAIN },
     Accident { name: "join", begin: All(scripts::begin_join), adds_node: true, needs_ballast: true, ..PLAIN },
     Accident {
@@ -197,8 +206,8 @@ pub(super) const ACCIDENTS: &[Accident] = &[
     },
     Accident {
         name: "odd-setting",
-        begin: Each(|machine| reconfigure(machine, ODD_SETTINGS)),
-        end: Each(|machine| reconfigure(machine, &[])),
+        begin: Each(|machine| machine.reconfigure(ODD_SETTINGS)),
+        end: Each(|machine| machine.reconfigure(&[])),
         may_exit: true,
         needs_ballast: true,
         ..PLAIN
@@ -329,11 +338,6 @@ fn limit_memory(machine: &mut Machine, mib: Option<u64>) -> io::Result<()> {
     // The limit also counts the thread stacks and buffers that sled reserves without touching them.
     let reserved_mib = if machine.flags.iter().any(|flag| flag == "--engine=sled") { 48 } else { 0 };
     machine.memory_mib = mib.map(|mib| mib + reserved_mib);
-    machine.stop()
-}
-
-fn reconfigure(machine: &mut Machine, settings: &'static [&'static str]) -> io::Result<()> {
-    machine.odd_settings = settings;
     machine.stop()
 }
 

@@ -32,7 +32,7 @@ pub(super) struct Machine {
     pub(super) advertised: String,
     pub(super) flags: Vec<String>,
     /// Settings that only this machine has.
-    pub(super) odd_settings: &'static [&'static str],
+    odd_settings: &'static [&'static str],
     pub(super) memory_mib: Option<u64>,
     pub(super) switches: Switches,
     number: Id,
@@ -157,6 +157,12 @@ impl Machine {
             }
         }
         self.kill()
+    }
+
+    /// Restarts the node with settings that only this machine has.
+    pub(super) fn reconfigure(&mut self, settings: &'static [&'static str]) -> io::Result<()> {
+        self.odd_settings = settings;
+        self.stop()
     }
 
     /// Kills the node, and keeps it down until [`Machine::power_on`].

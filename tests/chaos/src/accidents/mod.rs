@@ -14,6 +14,7 @@ mod ledger;
 pub(crate) mod life;
 mod limits;
 mod local_snapshots;
+mod long_view;
 mod machine;
 mod plan;
 mod rig;

@@ -15,6 +15,7 @@ use super::site::{BULK_LEN, NODES, Site};
 
 /// The value of `snapshot.bytes`.
 pub(super) const SNAPSHOT_BYTES: usize = 256 << 10;
+pub(super) const BALLAST_KEYS: usize = 17;
 /// A key that is in the log, and not yet in a snapshot.
 pub(super) const LOGGED: &str = "kept/logged";
 /// A key that a wrong clock must not expire.
@@ -112,8 +113,7 @@ fn fill(site: &mut Site, needs_ballast: bool) -> io::Result<AccessToken> {
     })?;
     let kept = |key: &'static str| Put::new(key, value_of(key));
     // A snapshot must not fit on a full disk. With ballast, it has two chunks.
-    let ballast =
-        (0..if needs_ballast { 17 } else { 1 }).map(|key| Put::new(format!("ballast/{key}"), vec![7; BULK_LEN]));
+    let ballast = (0..if needs_ballast { BALLAST_KEYS } else { 1 }).map(ballast);
     for put in [kept(ACCOUNT), kept(LEASED).ttl(Duration::from_secs(3600))].into_iter().chain(ballast) {
         site.require("a write", |site| site.call(async |client| client.put_with(put.clone()).await).is_some())?;
     }
@@ -135,6 +135,10 @@ fn fill(site: &mut Site, needs_ballast: bool) -> io::Result<AccessToken> {
         site.require("the removal of the user", |site| remove_user(site, node, &user))?;
     }
     Ok(user)
+}
+
+pub(super) fn ballast(key: usize) -> Put {
+    Put::new(format!("ballast/{key}"), vec![7; BULK_LEN])
 }
 
 /// Adds a user who may read everything and download snapshots, or gives that user a new token.

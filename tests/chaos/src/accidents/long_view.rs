@@ -1,0 +1,49 @@
+//! A slow consistency check during writes. It enlarges redb's file, which the node then replaces with a smaller copy.
+
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::time::Duration;
+
+use super::setup::{BALLAST_KEYS, ballast};
+use super::site::Site;
+use crate::network::Id;
+
+/// At this rate, hashing the ballast takes 9 s, and three times as long during writes.
+const SLOW_CHECKS: &[&str] = &["repair.scrub_bytes_per_s=131072"];
+/// A node also reclaims space two seconds after its start, which must not be what shrinks the file.
+const AFTER_START: Duration = Duration::from_secs(3);
+/// A file of this size is worth copying.
+const GROWN_BYTES: u64 = 20 << 20;
+
+/// Returns while the check is still running, so that the copy coincides with the other accident of a pair.
+pub(super) fn grow_file(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
+    for &node in nodes {
+        site.machine(node).reconfigure(SLOW_CHECKS)?;
+    }
+    site.attempt("a start", |site| nodes.iter().all(|node| site.is_ready(*node)))?;
+    site.pass(AFTER_START)?;
+    // The check outlasts this request.
+    site.call(async |client| client.verify().await);
+    site.attempt("the growth of the file", |site| {
+        for key in 0..BALLAST_KEYS {
+            site.call(async |client| client.put_with(ballast(key)).await);
+        }
+        nodes.iter().all(|node| site.make_snapshot(*node))
+            && nodes.iter().all(|node| file_bytes(site, *node).is_none_or(|bytes| bytes > GROWN_BYTES))
+    })
+    .map(drop)
+}
+
+/// Waits for the copy, and restarts the nodes on it.
+pub(super) fn restart_on_copy(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
+    site.attempt("a copy of the file", |site| {
+        nodes.iter().all(|node| file_bytes(site, *node).is_none_or(|bytes| bytes < GROWN_BYTES / 2))
+    })?;
+    nodes.iter().try_for_each(|node| site.machine(*node).reconfigure(&[]))
+}
+
+/// The disk space of redb's file, or `None` on another engine.
+fn file_bytes(site: &Site, node: Id) -> Option<u64> {
+    let file = site.machines[&node].data().join("kv/store").metadata().ok()?;
+    file.is_file().then(|| file.blocks() * 512)
+}
