@@ -30,7 +30,9 @@ pub(super) async fn measure(mut cluster: Processes, data: Data, sizes: &Sizes, c
     };
     write(0).await?;
     wait_until_idle(nodes).await?;
-    column.add("native snapshot on every node, s of CPU", Snapshots::cpu_seconds(nodes).await?);
+    // The next periodic snapshot must not fall into the measurement.
+    Snapshots::start(nodes)?.finish().await?;
+    wait_until_idle(nodes).await?;
     let run = async {
         let mut snapshots = Snapshots::default();
         let windows = async {

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use cluster_bench::servers::{Servers, resident_bytes};
-use cluster_bench::{Work, name};
+use d_engine_harness::load::Spread;
 use d_engine_harness::processes::LocalCluster;
 use three_nodes::Result;
 use tokio::task::JoinSet;
@@ -24,7 +24,7 @@ const TRANSACTIONS: u64 = 10_000;
 const EVENTS_PER_WATCH: u64 = 10_000;
 /// 200 requests per second.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(5);
-const LIGHT_LOAD_REQUESTS: u64 = 400;
+const LONE_PUTS: u64 = 400;
 
 /// Each step connects again, in case the previous one has caused an election.
 pub(super) async fn measure(
@@ -43,12 +43,11 @@ pub(super) async fn measure(
     footprint(&servers.nodes, "after the puts", column)?;
     gets(&servers, data, &retained, sizes, column).await?;
     pages(&servers, data, sizes, column).await?;
-    light_load(&servers, data, column).await?;
-    transactions(&servers, data, &retained, column).await?;
+    lone_puts(&servers, data, column).await?;
+    displace_events(&servers, data, &retained).await?;
     watches(&servers, &retained, sizes, column).await?;
     background_work(&servers, data, sizes, column).await?;
-    servers.nodes.check()?;
-    footprint(&servers.nodes, "at the end", column)
+    Ok(servers.nodes.check()?)
 }
 
 async fn gets(
@@ -69,7 +68,7 @@ async fn gets(
     let revision = retained.compacted;
     let get = move |_| client.clone().get(data, data.key_of_put(fastrand::u64(puts.clone())), Some(revision));
     let gets = Measured::reads(&servers.nodes, sizes, |until| repeat(CLIENTS, until, get.clone())).await?;
-    gets.record("get at a past revision", column);
+    column.compare("get at a past revision, µs of CPU", gets.cpu_us, Ratio::EtcdToOurs);
     Ok(())
 }
 
@@ -95,38 +94,30 @@ async fn pages(servers: &Servers, data: Data, sizes: &Sizes, column: &mut Column
     Ok(())
 }
 
-/// Requests that arrive one at a time cannot share a batch, so each costs more.
-async fn light_load(servers: &Servers, data: Data, column: &mut Column<'_>) -> Result<()> {
+/// A put that arrives alone cannot share a batch, and must not wait for one.
+async fn lone_puts(servers: &Servers, data: Data, column: &mut Column<'_>) -> Result<()> {
     let client = EtcdClient::connect(servers).await?;
-    for work in [Work::Get, Work::Put] {
-        let run = async {
-            let mut ticks = interval(REQUEST_INTERVAL);
-            for _ in 0..LIGHT_LOAD_REQUESTS {
-                ticks.tick().await;
-                if work == Work::Put {
-                    client.clone().put(data, fastrand::u64(..)).await?;
-                } else {
-                    client.clone().get(data, data.random_key(), None).await?;
-                }
-            }
-            Ok(LIGHT_LOAD_REQUESTS)
-        };
-        let measured = Measured::of(&servers.nodes, Completed::timed(run)).await?;
-        column.compare(&format!("{} at 200 requests/s, µs of CPU", name(&work)), measured.cpu_us, Ratio::EtcdToOurs);
+    let mut ticks = interval(REQUEST_INTERVAL);
+    let mut latencies = Vec::new();
+    for _ in 0..LONE_PUTS {
+        ticks.tick().await;
+        let started = Instant::now();
+        client.clone().put(data, fastrand::u64(..)).await?;
+        latencies.push(started.elapsed().as_secs_f64() * 1e3);
     }
+    column.compare("lone put, median ms", Spread::of(latencies).unwrap_or_default().median, Ratio::OursToEtcd);
     Ok(())
 }
 
-async fn transactions(servers: &Servers, data: Data, retained: &Retained, column: &mut Column<'_>) -> Result<()> {
+/// Displaces the puts from the buffer of recent events, so that a watch reads them from the store.
+async fn displace_events(servers: &Servers, data: Data, retained: &Retained) -> Result<()> {
     let client = EtcdClient::connect(servers).await?;
     let first = retained.puts.end;
     let update = move |number| client.clone().update(data.key_of_put(first + number), data.keys + number);
-    let updates = Measured::writes(&servers.nodes, repeat(CLIENTS, Until::Count(TRANSACTIONS), update)).await?;
-    updates.record("2 KiB transaction without compaction", column);
-    Ok(())
+    repeat(CLIENTS, Until::Count(TRANSACTIONS), update).await?;
+    wait_until_idle(&servers.nodes).await
 }
 
-/// Runs after the transactions have displaced the puts from the buffer of recent events, so these come from the store.
 async fn watches(servers: &Servers, retained: &Retained, sizes: &Sizes, column: &mut Column<'_>) -> Result<()> {
     let client = EtcdClient::connect(servers).await?;
     let oldest = retained.compacted + 1;
