@@ -249,7 +249,7 @@ sections! {
         /// Maximum rate at which a snapshot is sent to one replica.
         ///
         /// A higher rate lets a new node catch up sooner, but leaves less bandwidth for writes.
-        transfer_bytes_per_s: u64 = 32 << 20, BYTES_PER_S.from(1);
+        transfer_bytes_per_s: u64 = 64 << 20, BYTES_PER_S.from(1);
         /// Compression algorithm for snapshots.
         ///
         /// This key applies to the built-in key-value store, unless the application constructs that state machine itself. Snapshots from
