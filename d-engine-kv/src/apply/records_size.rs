@@ -8,6 +8,7 @@ use bytes::Bytes;
 use d_engine_core::{Direction, KvView, Result, WriteBatch};
 
 use crate::format::layout::{Bookkeeping, StoreRange, user_key};
+use crate::format::saved_figure::SavedFigure;
 use crate::format::stub::record_len;
 use crate::history::change::Change;
 use crate::history::deferred::Deferred;
@@ -16,9 +17,8 @@ use crate::store::long_records::LongRecords;
 use crate::store::scan::Scan;
 use crate::store::segments::Cuts;
 
-/// The saved size: `version u8 = 2 | revision u64 | bytes u64 | long records`, little-endian. Any other version causes a survey.
-const KEY: &[u8] = b"\x05size";
-const VERSION: u8 = 2;
+/// The saved size, whose body is `bytes u64 | long records`, little-endian. Any other version causes a survey.
+const SAVED: SavedFigure = SavedFigure { key: b"\x05size", version: 2 };
 
 #[derive(Debug, Default)]
 pub(crate) struct RecordsSize {
@@ -37,11 +37,11 @@ impl RecordsSize {
     /// Resumes from the saved size if it is readable and describes this state.
     pub(crate) fn open(view: &dyn KvView, book: &Bookkeeping) -> Self {
         let decode = |saved: Bytes| {
-            let (bytes, rest) = saved.strip_prefix(&header(book.revision)[..])?.split_first_chunk()?;
+            let (bytes, rest) = SAVED.body(&saved, book.revision)?.split_first_chunk()?;
             let long_records = LongRecords::decode(rest)?;
             Some(Self { bytes: u64::from_le_bytes(*bytes), long_records, surveyed: None, ..Self::unknown(book) })
         };
-        view.get(KEY).ok().flatten().and_then(decode).unwrap_or_else(|| Self::unknown(book))
+        view.get(SAVED.key).ok().flatten().and_then(decode).unwrap_or_else(|| Self::unknown(book))
     }
 
     /// Starts a survey, unless the store has no records.
@@ -147,20 +147,11 @@ impl RecordsSize {
     /// The write that saves the size, unless it is unknown, a survey would take only one step, or it exceeds `value_len_max`.
     pub(crate) fn to_batch(&self, value_len_max: usize) -> Option<WriteBatch> {
         let bytes = self.bytes().filter(|bytes| *bytes > SURVEY_STEP_BYTES)?;
-        let mut saved = header(self.revision);
-        saved.extend(bytes.to_le_bytes());
-        self.long_records.encode(&mut saved);
-        if saved.len() > value_len_max {
-            return None;
-        }
-        let mut batch = WriteBatch::new();
-        batch.put(KEY, saved);
-        Some(batch)
+        SAVED.to_batch(self.revision, value_len_max, |body| {
+            body.extend(bytes.to_le_bytes());
+            self.long_records.encode(body);
+        })
     }
-}
-
-fn header(revision: u64) -> Vec<u8> {
-    [&[VERSION][..], &revision.to_le_bytes()].concat()
 }
 
 fn pair_bytes(key: &[u8], record: &[u8]) -> u64 {
@@ -188,7 +179,7 @@ mod tests {
         assert_eq!(open(8).record_len_max(b"b", 1 << 20), 192 << 10);
 
         let mut version_1 = WriteBatch::new();
-        version_1.put(KEY, &b"\x01\x07\0\0\0\0\0\0\0\0\0\0\x01\0\0\0\0"[..]);
+        version_1.put(SAVED.key, &b"\x01\x07\0\0\0\0\0\0\0\0\0\0\x01\0\0\0\0"[..]);
         store.write(version_1).unwrap();
         assert_eq!(open(7).bytes(), None, "it lacks the long records");
     }

@@ -7,4 +7,5 @@ pub(crate) mod layout;
 pub(crate) mod record;
 pub(crate) mod record_buffer;
 pub(crate) mod revision_list;
+pub(crate) mod saved_figure;
 pub(crate) mod stub;

@@ -1,8 +1,8 @@
 //! Counts the keys of a range in a store that cannot do so itself.
 //!
 //! The writer keeps [`Segments`] current in memory, and ticks split those that have grown. That reads each new key once, so it begins
-//! only when counts are expected. A start adds no reads: a flush saves the segments, and after a crash or a snapshot they come from
-//! the pass that measures the records.
+//! only when counts are expected. A start does not scan for them: a flush saves the segments, and after a crash or a snapshot they
+//! come from the pass that measures the records.
 
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -14,14 +14,14 @@ use d_engine_core::sync::lock;
 use d_engine_core::{Direction, KeyRange, KvStore, KvView, Result, WriteBatch};
 
 use crate::format::layout::{Bookkeeping, StoreRange};
+use crate::format::saved_figure::SavedFigure;
 use crate::history::change::Change;
 use crate::history::deferred::Deferred;
 use crate::store::scan::read_view;
 use crate::store::segments::{Cuts, Segments, TARGET_KEYS_MIN};
 
-/// The saved index: `version u8 = 1 | revision u64 | segments`, little-endian. Any other version is rebuilt.
-const KEY: &[u8] = b"\x05counts";
-const FORMAT_VERSION: u8 = 1;
+/// The saved index, whose body is the segments. Any other version is rebuilt.
+const SAVED: SavedFigure = SavedFigure { key: b"\x05counts", version: 1 };
 /// A reader takes its version as soon as it has opened its view, so a few are enough.
 const VERSIONS_MAX: usize = 8;
 /// Writes wait for the splits that a tick owes. They follow the writes of about as many keys as they read.
@@ -59,8 +59,8 @@ impl CountIndex {
         let range = StoreRange::of_keys(b"", Some(b"\0"));
         let counted = read_view(store, |view| Ok(view.count_keys(range.behind(None, Direction::Forward))));
         let is_needed = !matches!(counted, Ok(Some(_)));
-        let saved = if is_needed { store.get(KEY).ok().flatten() } else { None };
-        let decode = |saved: &Bytes| Segments::decode(saved.strip_prefix(&header(book.revision)[..])?, book.keys);
+        let saved = if is_needed { store.get(SAVED.key).ok().flatten() } else { None };
+        let decode = |saved: &Bytes| Segments::decode(SAVED.body(saved, book.revision)?, book.keys);
         let version = saved.as_ref().and_then(decode).map(|segments| Version::new(book.revision, segments));
         Self {
             is_needed,
@@ -73,14 +73,7 @@ impl CountIndex {
     /// The write that saves the index, unless it is disabled, is too small to be used, or exceeds `value_len_max`.
     pub(crate) fn to_batch(&self, book: &Bookkeeping, value_len_max: usize) -> Option<WriteBatch> {
         let segments = self.current(book).filter(|segments| segments.len() > 2)?;
-        let mut saved = header(book.revision);
-        segments.encode(&mut saved);
-        if saved.len() > value_len_max {
-            return None;
-        }
-        let mut batch = WriteBatch::new();
-        batch.put(KEY, saved);
-        Some(batch)
+        SAVED.to_batch(book.revision, value_len_max, |body| segments.encode(body))
     }
 
     /// Enables the index after a large count. A count of all keys is cheap without it.
@@ -194,10 +187,6 @@ impl CountIndex {
         lock(&self.state).generation += 1;
         result
     }
-}
-
-fn header(revision: u64) -> Vec<u8> {
-    [&[FORMAT_VERSION][..], &revision.to_le_bytes()].concat()
 }
 
 impl Version {
