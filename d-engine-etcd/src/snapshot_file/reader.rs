@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
+use std::io::{Write as _, sink};
 use std::sync::Mutex;
 
 use bytes::Bytes;
+use d_engine_core::snapshot::ChecksumWriter;
 use d_engine_core::sync::lock;
 use prost::Message;
-use sha2::{Digest as _, Sha256};
 
 use super::ReadError;
 use super::contents::HASH_LEN;
@@ -116,11 +117,11 @@ fn check_hash(file: &File, len: u64) -> Result<bool, ReadError> {
             )));
         }
     }
-    let mut hash = Sha256::new();
+    let mut hash = ChecksumWriter::new(sink());
     for (offset, chunk_len) in chunks(len - HASH_LEN) {
-        hash.update(read_at(file, offset, chunk_len)?);
+        hash.write_all(&read_at(file, offset, chunk_len)?)?;
     }
-    if hash.finalize()[..] != read_at(file, len - HASH_LEN, HASH_LEN as usize)? {
+    if hash.finish().1.as_ref() != read_at(file, len - HASH_LEN, HASH_LEN as usize)? {
         return Err(ReadError::damaged("SHA-256 checksum mismatch"));
     }
     Ok(true)

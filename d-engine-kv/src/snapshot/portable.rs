@@ -7,7 +7,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{BufWriter, Read, Seek, SeekFrom};
+use std::io::{BufWriter, Read, Seek, SeekFrom, Sink, Write, sink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,7 +23,6 @@ use d_engine_core::snapshot::{
 use d_engine_core::{
     Error, KvStore, KvView, LogId, Result, SnapshotChecksum, SnapshotMetadata, SnapshotView, compact_pair,
 };
-use sha2::{Digest, Sha256};
 
 use crate::access::Access;
 use crate::apply::records_size::RecordsSize;
@@ -185,8 +184,8 @@ fn open_file(metadata: &SnapshotMetadata, path: &Path) -> Result<File> {
 }
 
 /// A file that the node has hashed is not hashed again. Its CRCs cover every byte, so they detect damage since then.
-fn new_digest(metadata: &SnapshotMetadata) -> RefCell<Option<Sha256>> {
-    RefCell::new((!metadata.is_checksum_verified).then(Sha256::new))
+fn new_digest(metadata: &SnapshotMetadata) -> RefCell<Option<ChecksumWriter<Sink>>> {
+    RefCell::new((!metadata.is_checksum_verified).then(|| ChecksumWriter::new(sink())))
 }
 
 /// Checks that the file with this header and digest is the one that `metadata` describes.
@@ -194,10 +193,10 @@ fn check_identity(
     metadata: &SnapshotMetadata,
     path: &Path,
     header: SnapshotHeader,
-    digest: Option<Sha256>,
+    digest: Option<ChecksumWriter<Sink>>,
 ) -> Result<()> {
     let shown = path.display();
-    if digest.is_some_and(|digest| digest.finalize()[..] != *metadata.checksum.as_ref()) {
+    if digest.is_some_and(|digest| digest.finish().1 != metadata.checksum) {
         return Err(Error::corrupt(format!("snapshot {shown}: checksum mismatch, expected {}", metadata.checksum)));
     }
     if header.last_included != metadata.last_included {
@@ -295,14 +294,14 @@ impl Content {
 /// Passes reads on and computes the checksum of every byte.
 struct ChecksumReader<'a> {
     input: &'a File,
-    digest: &'a RefCell<Option<Sha256>>,
+    digest: &'a RefCell<Option<ChecksumWriter<Sink>>>,
 }
 
 impl Read for ChecksumReader<'_> {
     fn read(&mut self, out: &mut [u8]) -> std::io::Result<usize> {
         let n = self.input.read(out)?;
         if let Some(digest) = &mut *self.digest.borrow_mut() {
-            digest.update(&out[..n]);
+            digest.write_all(&out[..n])?;
         }
         Ok(n)
     }
