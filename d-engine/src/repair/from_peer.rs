@@ -75,6 +75,11 @@ impl Intact {
         }
     }
 
+    /// Whether the log has a membership. After a purge, only the snapshot may have one.
+    pub(super) fn has_membership(&self) -> bool {
+        !self.summary.memberships.is_empty()
+    }
+
     /// Returns the addresses of the other members in the log's latest membership.
     pub(super) fn peers(&self) -> Vec<String> {
         let members = self.summary.memberships.last().into_iter().flat_map(|(_, membership)| &membership.members);

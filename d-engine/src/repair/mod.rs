@@ -39,7 +39,7 @@ use crate::data_dir::{quarantine, restore_marker, volume};
 use crate::error::{StartupStep, blocking};
 use crate::file_names::{LOG, ORIGIN, PROGRESS};
 use crate::open::Parts;
-use crate::snapshots::store::check::is_state_the_only_copy;
+use crate::snapshots::store::check::{is_state_the_only_copy, newest_members};
 use crate::standing::survey::{Others, Survey};
 use crate::transport::in_process::LocalRouter;
 use crate::{NodeConfig, StartupError};
@@ -251,6 +251,8 @@ struct Repair<'a> {
     marker: Marker,
     others: Others,
     has_listened: bool,
+    /// The log has named the members, so the snapshot's list is outdated.
+    has_membership: bool,
     notice: &'a RepairNotice,
     /// Keeps other processes from repairing the directory. The locks of the stores move with their files.
     _lock: Option<crate::util::fs::FileLock>,
@@ -265,7 +267,8 @@ impl<'a> Repair<'a> {
         let lock = crate::util::fs::lock(dir, dir).map_err(StartupStep::RepairingDirectory.failed())?;
         let mut others = Others::new(config, router.cloned())?;
         others.add(marker.peers.clone());
-        Ok(Self { config, dir: OpenDirectory::at(dir), marker, others, has_listened: false, notice, _lock: lock })
+        let dir = OpenDirectory::at(dir);
+        Ok(Self { config, dir, marker, others, has_listened: false, has_membership: false, notice, _lock: lock })
     }
 
     /// Performs the steps that precede the opening of the stores. `parts` holds only what the program has passed to the builder.
@@ -344,7 +347,10 @@ impl<'a> Repair<'a> {
                 admitted => admitted?,
             };
         }
-        Ok(Intact::open(parts, self.config).await?.inspect(|intact| self.others.add(intact.peers())))
+        Ok(Intact::open(parts, self.config).await?.inspect(|intact| {
+            self.others.add(intact.peers());
+            self.has_membership = intact.has_membership();
+        }))
     }
 
     /// Waits for a leader that has a quorum without this node, and therefore every committed entry.
@@ -414,14 +420,28 @@ impl<'a> Repair<'a> {
             found = self.others.members(callers).await;
         }
         if self.others.addresses().is_empty() && found.responses.is_empty() {
-            let (why, dir) = (&self.marker.why, self.config.node.data_dir.display());
-            return Err(StartupError::Damaged {
-                why: format!(
-                    "{why}. No other member is known that could repair {dir}; restore a backup, or run `d-engine recover`"
-                ),
-            });
+            return Err(self.without_peers().await?);
         }
         Ok(found)
+    }
+
+    /// The error for a node that knows no address to call, and that no member has called.
+    async fn without_peers(&self) -> Result<StartupError, StartupError> {
+        // These addresses may belong to another cluster by now, so the node waits to be called instead of calling them.
+        let members = self.on_disk(|dir, _| Ok(newest_members(dir))).await?;
+        if members.len() > 1 && !self.has_membership {
+            return Ok(self.pending(&format!(
+                "its snapshot lists the members {}, but none of the others has connected. Start one of them. If none \
+                 is left, restore a backup, or run `d-engine recover`",
+                members.join(", ")
+            )));
+        }
+        let (why, dir) = (&self.marker.why, self.config.node.data_dir.display());
+        Ok(StartupError::Damaged {
+            why: format!(
+                "{why}. No other member is known that could repair {dir}; restore a backup, or run `d-engine recover`"
+            ),
+        })
     }
 
     fn deadline(&self) -> Instant {

@@ -549,6 +549,31 @@ async fn a_lone_founder_with_its_own_log_finds_the_members_that_joined_later() {
     shut_down(nodes).await;
 }
 
+/// Neither the configuration nor the log of node 1 names another member.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_founder_waits_for_the_members_in_its_snapshot() {
+    let cluster = OverTcp::new(3);
+    let founder = || builder(quick(cluster.config(1))).start();
+    let joiner = |id| builder(quick(cluster.config(id)).join(cluster.address(1))).start();
+    let nodes = vec![start(founder).await, start(|| joiner(2)).await, start(|| joiner(3)).await];
+    let has_voters = |node: &Node| node.status().members.iter().filter(|member| member.is_voter()).count() == 3;
+    until("all vote", || nodes.iter().all(has_voters)).await;
+    eventually(|| nodes[0].put("acknowledged", "yes")).await;
+    digests_are_equal(&nodes).await;
+    nodes[0].snapshot().await.unwrap();
+    shut_down(nodes).await;
+    damage(&cluster.directory(1).join("log"));
+
+    let refusal = founder().await.unwrap_err();
+    let names_a_member = |why: &str| why.contains(cluster.address(2));
+    assert!(matches!(&refusal, StartupError::RepairPending { why, .. } if names_a_member(why)), "{refusal}");
+    assert!(!cluster.directory(1).join("damaged").exists());
+
+    let nodes = vec![start(|| joiner(2)).await, start(|| joiner(3)).await, start(founder).await];
+    repaired(&nodes[2], &["rejoin"]).await;
+    shut_down(nodes).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn automatic_repair_is_advised_only_while_it_is_off() {
     let dir = tempfile::tempdir().unwrap();

@@ -114,6 +114,12 @@ pub(crate) fn newest_bytes(data_dir: &Path) -> Option<u64> {
     }
 }
 
+/// Returns the addresses of the members in the newest readable snapshot of a data directory.
+pub(crate) fn newest_members(data_dir: &Path) -> Vec<String> {
+    let record = stored(&data_dir.join(SNAPSHOTS)).iter().rev().find_map(|dir| Record::load(dir).ok());
+    record.iter().flat_map(|record| &record.metadata.membership.members).map(|member| member.address.clone()).collect()
+}
+
 /// Whether the snapshots and the log in the data directory of a stopped node can rebuild a damaged state. This blocks.
 #[doc(hidden)]
 pub fn can_rebuild_state(data_dir: &Path) -> bool {
