@@ -420,28 +420,31 @@ impl<'a> Repair<'a> {
             found = self.others.members(callers).await;
         }
         if self.others.addresses().is_empty() && found.responses.is_empty() {
-            return Err(self.without_peers().await?);
+            let members = match self.has_membership {
+                true => Vec::new(),
+                false => self.on_disk(|dir, _| Ok(newest_members(dir))).await?,
+            };
+            return Err(self.without_peers(&members));
         }
         Ok(found)
     }
 
-    /// The error for a node that knows no address to call, and that no member has called.
-    async fn without_peers(&self) -> Result<StartupError, StartupError> {
+    /// The error for a node that knows no address to call, and that no member has called. `members` are from its snapshot.
+    fn without_peers(&self, members: &[String]) -> StartupError {
         // These addresses may belong to another cluster by now, so the node waits to be called instead of calling them.
-        let members = self.on_disk(|dir, _| Ok(newest_members(dir))).await?;
-        if members.len() > 1 && !self.has_membership {
-            return Ok(self.pending(&format!(
+        if members.len() > 1 {
+            return self.pending(&format!(
                 "its snapshot lists the members {}, but none of the others has connected. Start one of them. If none \
                  is left, restore a backup, or run `d-engine recover`",
                 members.join(", ")
-            )));
+            ));
         }
         let (why, dir) = (&self.marker.why, self.config.node.data_dir.display());
-        Ok(StartupError::Damaged {
+        StartupError::Damaged {
             why: format!(
                 "{why}. No other member is known that could repair {dir}; restore a backup, or run `d-engine recover`"
             ),
-        })
+        }
     }
 
     fn deadline(&self) -> Instant {

@@ -27,7 +27,7 @@ use crate::lifecycle::belonging::claim_state;
 use crate::rebuild::replay::export;
 use crate::rebuild::scratch::Scratch;
 use crate::rebuild::{NodeStores, OpenStores, RebuildError, Revisions, blocking};
-use crate::snapshots::store::check::{stored, verify};
+use crate::snapshots::store::check::{stored_records, verify};
 use crate::snapshots::store::{Configuration, Record};
 use crate::util::fs::{FileLock, io_error, lock, parent};
 use crate::{NodeConfig, NodeId};
@@ -153,8 +153,7 @@ impl Salvage {
 
         // The entries that are needed come first, because some stores refuse every read once they have met damage.
         let in_log = log.entries(own.index, 1).map_err(failed)?.first().map(Entry::id);
-        let records = stored(&self.dir.join("snapshots")).into_iter().filter_map(|dir| Record::load(&dir).ok());
-        let in_snapshot = records.map(|record| record.at()).find(|at| at.index == own.index);
+        let in_snapshot = stored_records(&self.dir).map(|(record, _)| record.at()).find(|at| at.index == own.index);
         let base = with_term(&*machine, in_snapshot.or(in_log).unwrap_or(own));
         let is_same_history = in_log.is_none_or(|id| id == base);
         let mut last = base;
@@ -345,9 +344,7 @@ impl Salvage {
         memberships: &mut Vec<(u64, Membership)>,
     ) -> Result<Option<PathBuf>, Error> {
         let is_ours = |record: &Record| identity.is_none_or(|identity| identity.cluster == record.metadata.cluster);
-        let found =
-            stored(&self.dir.join("snapshots")).into_iter().filter_map(|dir| Some((Record::load(&dir).ok()?, dir)));
-        let mut found: Vec<_> = found.filter(|(record, _)| is_ours(record)).collect();
+        let mut found: Vec<_> = stored_records(&self.dir).filter(|(record, _)| is_ours(record)).collect();
         found.sort_by_key(|(record, _)| record.at().index);
         memberships.extend(found.iter().map(|(record, _)| (record.at().index, record.metadata.membership.clone())));
         found.retain(|(record, _)| record.holds_state());

@@ -98,6 +98,11 @@ pub(crate) fn stored(dir: &Path) -> Vec<PathBuf> {
     paths
 }
 
+/// Loads the readable records of the [stored] snapshots in a data directory, each with its snapshot's directory.
+pub(crate) fn stored_records(data_dir: &Path) -> impl DoubleEndedIterator<Item = (Record, PathBuf)> {
+    stored(&data_dir.join(SNAPSHOTS)).into_iter().filter_map(|dir| Some((Record::load(&dir).ok()?, dir)))
+}
+
 /// Whether a [stored] snapshot was received, but may not have been installed yet.
 pub(crate) fn is_installing(snapshot: &Path) -> bool {
     snapshot.ends_with(INSTALLING)
@@ -116,8 +121,8 @@ pub(crate) fn newest_bytes(data_dir: &Path) -> Option<u64> {
 
 /// Returns the addresses of the members in the newest readable snapshot of a data directory.
 pub(crate) fn newest_members(data_dir: &Path) -> Vec<String> {
-    let record = stored(&data_dir.join(SNAPSHOTS)).iter().rev().find_map(|dir| Record::load(dir).ok());
-    record.iter().flat_map(|record| &record.metadata.membership.members).map(|member| member.address.clone()).collect()
+    let Some((record, _)) = stored_records(data_dir).next_back() else { return Vec::new() };
+    record.metadata.membership.members.iter().map(|member| member.address.clone()).collect()
 }
 
 /// Whether the snapshots and the log in the data directory of a stopped node can rebuild a damaged state. This blocks.
