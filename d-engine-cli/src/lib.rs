@@ -30,6 +30,7 @@ mod program;
 mod serve;
 mod store;
 
+use std::pin::Pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -206,39 +207,41 @@ fn reporting(mut matches: &ArgMatches) -> (Format, Option<ClientArguments>) {
     (if is_json { Format::Json } else { Format::Table }, client)
 }
 
-async fn run(command: Command) -> Result<(), Failure> {
+/// Returns the command's future. If this function awaited it, an unoptimised build would keep stack space for the futures of all
+/// commands while one runs, and the main thread has only 1 MiB on Windows.
+fn run(command: Command) -> Pin<Box<dyn Future<Output = Result<(), Failure>>>> {
     match command {
-        Command::Serve(arguments) => serve::serve(*arguments).await,
-        Command::KeyValue(command) | Command::Kv(command) => key_value::key_value(command).await,
-        Command::Lease(command) => key_value::lease::lease(command).await,
-        Command::Lock(arguments) => coordination::lock::lock(arguments).await,
-        Command::Elect(arguments) => coordination::elect::elect(arguments).await,
-        Command::History(command) => key_value::history::history(command).await,
-        Command::Compact(arguments) => key_value::history::compact(arguments).await,
-        Command::App(command) => app::app(command).await,
-        Command::Status(client) => cluster::status::status(client).await,
-        Command::Health(arguments) => health::health(arguments).await,
-        Command::Top(arguments) => cluster::top::top(arguments).await,
-        Command::Doctor(arguments) => doctor::doctor(arguments).await,
-        Command::Verify(arguments) => cluster::verify::verify(arguments).await,
-        Command::Log(command) => log::log(command).await,
-        Command::Store(command) => store::store(command).await,
-        Command::Config(arguments) => serve::config::config(arguments),
-        Command::Certs(command) => certs::certs(command),
-        Command::Member(command) => cluster::member::member(command).await,
-        Command::Leader(command) => cluster::leader::leader(command).await,
-        Command::Access(command) => cluster::access::access(command).await,
-        Command::Snapshot(command) => archives::snapshot(command).await,
-        Command::Backup(command) => backup::backup(command).await,
-        Command::Recover(arguments) => archives::recover::recover(arguments).await,
-        Command::Up(arguments) => local::up::up(arguments).await,
-        Command::Demo(arguments) => local::demo::demo(arguments).await,
-        Command::Bench(arguments) => bench::bench(arguments).await,
-        Command::Completion(arguments) => {
+        Command::Serve(arguments) => Box::pin(serve::serve(*arguments)),
+        Command::KeyValue(command) | Command::Kv(command) => Box::pin(key_value::key_value(command)),
+        Command::Lease(command) => Box::pin(key_value::lease::lease(command)),
+        Command::Lock(arguments) => Box::pin(coordination::lock::lock(arguments)),
+        Command::Elect(arguments) => Box::pin(coordination::elect::elect(arguments)),
+        Command::History(command) => Box::pin(key_value::history::history(command)),
+        Command::Compact(arguments) => Box::pin(key_value::history::compact(arguments)),
+        Command::App(command) => Box::pin(app::app(command)),
+        Command::Status(client) => Box::pin(cluster::status::status(client)),
+        Command::Health(arguments) => Box::pin(health::health(arguments)),
+        Command::Top(arguments) => Box::pin(cluster::top::top(arguments)),
+        Command::Doctor(arguments) => Box::pin(doctor::doctor(arguments)),
+        Command::Verify(arguments) => Box::pin(cluster::verify::verify(arguments)),
+        Command::Log(command) => Box::pin(log::log(command)),
+        Command::Store(command) => Box::pin(store::store(command)),
+        Command::Config(arguments) => Box::pin(async { serve::config::config(arguments) }),
+        Command::Certs(command) => Box::pin(async { certs::certs(command) }),
+        Command::Member(command) => Box::pin(cluster::member::member(command)),
+        Command::Leader(command) => Box::pin(cluster::leader::leader(command)),
+        Command::Access(command) => Box::pin(cluster::access::access(command)),
+        Command::Snapshot(command) => Box::pin(archives::snapshot(command)),
+        Command::Backup(command) => Box::pin(backup::backup(command)),
+        Command::Recover(arguments) => Box::pin(archives::recover::recover(arguments)),
+        Command::Up(arguments) => Box::pin(local::up::up(arguments)),
+        Command::Demo(arguments) => Box::pin(local::demo::demo(arguments)),
+        Command::Bench(arguments) => Box::pin(bench::bench(arguments)),
+        Command::Completion(arguments) => Box::pin(async {
             completion::completion(command_line(), arguments);
             Ok(())
-        }
-        Command::Man(arguments) => man::man(command_line(), arguments),
+        }),
+        Command::Man(arguments) => Box::pin(async { man::man(command_line(), arguments) }),
     }
 }
 

@@ -261,7 +261,7 @@ impl NodeBuilder {
         self.parts.expected = Expected::of(&self.config, self.parts.is_volatile(&self.config))?;
         let node = repair::Unstarted { config: &self.config, router: self.router.as_ref(), notice: &self.notice };
         let open = repair::open(self.parts, node);
-        self.parts = guest::after_cancelled_starts(self.config.node.data_dir.clone(), open).await?;
+        self.parts = guest::after_cancelled_starts(self.config.node.data_dir.clone(), Box::pin(open)).await?;
         Ok(self)
     }
 }
@@ -291,7 +291,8 @@ impl Assembled {
         if !self.0.owns_process {
             guest::pin_paths(&mut self.0.config);
         }
-        Box::pin(guest::after_cancelled_starts(self.0.config.node.data_dir.clone(), async move {
+        let dir = self.0.config.node.data_dir.clone();
+        let launch = Box::pin(async move {
             let NodeBuilder { mut config, mut parts, shutdown, router, clock, disk_delay, notice, .. } = self.0;
             let expected = Expected::of(&config, parts.is_volatile(&config))?;
             parts.expected.clone_from(&expected);
@@ -348,6 +349,7 @@ impl Assembled {
                 }
                 parts = closed;
             }
-        }))
+        });
+        Box::pin(guest::after_cancelled_starts(dir, launch))
     }
 }

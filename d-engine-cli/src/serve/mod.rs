@@ -187,12 +187,13 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
         let monitoring = etcd::serve_notice(&mut etcd_port, &notice, start_ended);
         // A repair or a wait may take long. Clients try another node sooner if the port is closed meanwhile.
         let mut etcd_port = Some(etcd_port).filter(|_| !config.repair.automatic);
-        let start = async {
+        // Boxed, because each macro below would copy this large future on the stack in an unoptimised build.
+        let start = Box::pin(async {
             supervisor::report_start();
             let started = repair::start(&config, &notice, repaired.take(), || etcd_port = None).await;
             drop(starting);
             started
-        };
+        });
         let node = tokio::select! {
             biased;
             () = &mut interrupted => {

@@ -1,6 +1,7 @@
 //! Protects a node from what its host program may do: change its directory, or cancel a start.
 
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -41,7 +42,9 @@ pub(crate) fn pin_paths(NodeConfig { node, tls, etcd, backup, .. }: &mut NodeCon
 }
 
 /// Runs `start` once the blocking work of cancelled starts on `dir` has ended, and has released its locks.
-pub(crate) async fn after_cancelled_starts<T>(dir: PathBuf, start: impl Future<Output = T>) -> T {
+///
+/// `start` is boxed because it is large, and an unoptimised build would keep several copies of it on the caller's stack.
+pub(crate) async fn after_cancelled_starts<T>(dir: PathBuf, start: Pin<Box<impl Future<Output = T>>>) -> T {
     let is_left_over =
         |it: &Start| it.dir == dir && it.caller.strong_count() == 0 && it.blocking_work.strong_count() > 0;
     while lock(&STARTS).iter().any(is_left_over) {
