@@ -35,6 +35,19 @@ mod tests {
         assert_eq!(lines, ["0 5..15 rocksdb", "1 15..25 redb", "3 35..45 file"]);
     }
 
+    /// `cargo verify` inherits the variables in cargo's configuration, and an inherited value takes precedence over `--config`.
+    #[test]
+    fn a_step_forces_each_inherited_variable_that_it_sets() {
+        let config = std::fs::read_to_string(crate::root().join(".cargo/config.toml")).unwrap();
+        let config: toml::Table = config.parse().unwrap();
+        for name in config["env"].as_table().unwrap().keys() {
+            let flag = format!("--config=env.{name}");
+            for line in STEPS.iter().flat_map(|step| step.work.lines()).filter(|line| line.contains(&flag)) {
+                assert!(line.contains(&format!("{flag}.force=true")), "{line}");
+            }
+        }
+    }
+
     #[test]
     fn the_lanes_of_every_push_do_not_depend_on_the_round() {
         for step in STEPS {

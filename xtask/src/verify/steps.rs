@@ -45,6 +45,13 @@ macro_rules! all_cases {
     };
 }
 
+/// Arguments of cargo that give the tests the round's seed. This variable is inherited too.
+macro_rules! seed_of_round {
+    () => {
+        " --config=env.PROPTEST_RNG_SEED.value='{1+1r}' --config=env.PROPTEST_RNG_SEED.force=true "
+    };
+}
+
 /// Arguments of cargo that add the released programs that use continuous backup.
 macro_rules! released_backup {
     () => {
@@ -614,7 +621,7 @@ pub(super) const STEPS: &[Step] = &[
         "deleting and compacting ends 20 of 20 shortages of disk space on each backend",
         Tests(concat!(
             rocksdb!(),
-            "--config=env.SHORTAGES='all' --config=env.PROPTEST_RNG_SEED='{1+1r}' --test=it -- shortage_recovery::"
+            seed_of_round!(), "--config=env.SHORTAGES='all' --test=it -- shortage_recovery::"
         )),
     ),
     on_rocksdb(
@@ -623,7 +630,7 @@ pub(super) const STEPS: &[Step] = &[
         "no subset of a data directory's stores and markers goes missing unnoticed, on any backend",
         Tests(concat!(
             rocksdb!(),
-            "--config=env.MISSING_PARTS='all' --config=env.PROPTEST_RNG_SEED='{1+1r}' --test=it -- missing_parts::"
+            seed_of_round!(), "--config=env.MISSING_PARTS='all' --test=it -- missing_parts::"
         )),
     ),
     on_rocksdb(
