@@ -20,6 +20,7 @@ use crate::snapshots::store::check::{is_installing, stored};
 /// left half created is repaired too.
 const AFTER_HARD_STATE: &[&str] = &[
     names::MACHINE,
+    names::FINGERPRINT,
     names::ACCESS,
     names::MEMBER_LEVELS,
     names::MEMBER_LIMITS,
@@ -28,6 +29,8 @@ const AFTER_HARD_STATE: &[&str] = &[
     names::RESERVE,
     names::ORIGIN,
     names::PROGRESS,
+    names::LINEAGE,
+    names::AHEAD,
     names::SECOND_CLUSTER,
     names::STALE,
     names::INCOMING,

@@ -274,6 +274,19 @@ fn remove(path: &Path) {
     }
 }
 
+/// A sample of the subsets would rarely include these, and so miss a new marker that does not count as a trace.
+#[tokio::test(flavor = "multi_thread")]
+async fn any_remaining_part_shows_that_the_node_has_run_before() {
+    let setup = Setup { engine: Engine::File, checkpoints: false, size: 1 };
+    let original = setup.write_original(true).await;
+    let parts = names(&original.path().join("stopped"));
+    for kept in &parts {
+        let missing = parts.iter().map(|name| part_of(name)).filter(|part| *part != part_of(kept)).collect();
+        let case = Case { setup, stop: "stopped", missing, is_emptied: false, has_snapshot: true, repairs: false };
+        case.run(original.path()).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crash_at_any_step_of_the_first_start_is_harmless() {
     for engine in [Engine::File, Engine::Sled] {
