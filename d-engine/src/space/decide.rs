@@ -5,8 +5,8 @@
 use super::level::{Level, Room};
 use super::log_sizes::LogSizes;
 
-/// A log that occupies less than this does not justify a snapshot at the start of a shortage.
-const SHORT_LOG_BYTES_MIN: u64 = 4 << 20;
+/// Freeing less than this does not justify a snapshot at the start of a shortage.
+const FREED_BYTES_MIN: u64 = 4 << 20;
 /// A store may need this multiple of the snapshot and the log to restore its state from them.
 const REOPEN_FACTOR: u64 = 4;
 /// What a store may need in addition, for its buffered writes and its own reserve.
@@ -19,6 +19,8 @@ pub(crate) struct Facts<'a> {
     /// The last index of the newest snapshot, or 0.
     pub(crate) covered: u64,
     pub(crate) snapshot_bytes: u64,
+    /// An estimate of how much smaller a new snapshot would be.
+    pub(crate) obsolete_bytes: u64,
     pub(crate) applied: u64,
     pub(crate) keys: u64,
     pub(crate) history_bytes: u64,
@@ -36,6 +38,7 @@ impl<'a> Facts<'a> {
             log,
             covered: 0,
             snapshot_bytes: 0,
+            obsolete_bytes: 0,
             applied: 0,
             keys: 0,
             history_bytes: 0,
@@ -79,7 +82,7 @@ pub(crate) enum GiveUp {
 /// Why a snapshot is due early.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
-    /// Data was deleted or compacted during a shortage. The store returns its space first.
+    /// Data was deleted or compacted, and space is short. The store returns its space first.
     DataShrank,
     /// A shortage has begun, and the log's files are large.
     ShortageBegan,
@@ -116,9 +119,12 @@ fn reason_for_snapshot(facts: &Facts<'_>, memory: &mut Memory) -> Option<Reason>
     }
     // A snapshot that did not fit may fit once another program has freed space.
     let since = if now.spare > previous.spare.saturating_mul(2) { covered } else { covered.max(previous.applied) };
-    let reason = if room.level == Level::Short && now.has_shrunk_since(previous) {
+    let is_worth_first_attempt = |freed_bytes: u64| is_first && freed_bytes >= FREED_BYTES_MIN.max(snapshot_bytes / 8);
+    // Only the snapshot reveals the deletions that preceded a restart.
+    let has_shrunk = now.has_shrunk_since(previous) || is_worth_first_attempt(facts.obsolete_bytes);
+    let reason = if room.level == Level::Short && has_shrunk {
         Reason::DataShrank
-    } else if is_first && facts.allocated_log_bytes >= SHORT_LOG_BYTES_MIN.max(snapshot_bytes / 8) {
+    } else if is_worth_first_attempt(facts.allocated_log_bytes) {
         Reason::ShortageBegan
     } else if is_log_worth_purging(facts.log.bytes_after(since), snapshot_bytes, room) {
         Reason::LogGrew

@@ -34,6 +34,7 @@ fn change(facts: &mut Facts<'_>, word: &str) {
         }
         "covered" => facts.covered = value,
         "snapshot" => facts.snapshot_bytes = value * MIB,
+        "obsolete" => facts.obsolete_bytes = value * MIB,
         "keys" => facts.keys = value,
         "history" => facts.history_bytes = value * MIB,
         "files" => facts.allocated_log_bytes = value * MIB,

@@ -12,6 +12,7 @@ use crate::apply::state_files::flush_store;
 use crate::file_names::LOG;
 use crate::node_core::NodeCore;
 use crate::node_core::tasks::Rounds;
+use crate::space::budget::Size;
 use crate::space::decide::{Facts, GiveUp, Memory, Reason, decide};
 use crate::space::level::Level;
 use crate::space::log_sizes::LogSizes;
@@ -66,6 +67,9 @@ async fn gather<'a>(node: &NodeCore, dir: &OpenDirectory, log: &'a LogSizes, mem
     if let Ok(Some(counts)) = node.call_machine(|machine| machine.key_value_counts()) {
         facts.keys = counts.keys;
         facts.history_bytes = counts.history_bytes;
+        if counts.data_bytes.is_some() {
+            facts.obsolete_bytes = facts.snapshot_bytes.saturating_sub(Size::of_state(&counts, false).expected);
+        }
     }
     facts.applied = node.applied();
     facts.has_refused_snapshot = node.refused_snapshot().is_some();
