@@ -191,6 +191,18 @@ impl KvStateMachine {
         self.shared.store.shortage.limit_copies(bytes.filter(|_| self.writer.is_on_disk()));
     }
 
+    /// Makes `flush` leave out the watch history if that is larger than `bytes`.
+    #[doc(hidden)]
+    pub fn limit_saved_watch_history(&self, bytes: u64) {
+        self.writer.limit_saved_history(bytes);
+    }
+
+    /// Drops the events of large revisions that every watcher has received. This is the part of `release_space` that writes nothing.
+    #[doc(hidden)]
+    pub fn release_large_events(&self) {
+        self.shared.watches.release_large();
+    }
+
     /// Whether a lease is known to hold so little data that it may be revoked during any shortage of space. Reads the store.
     #[doc(hidden)]
     pub fn is_small_lease(&self, id: u64) -> bool {
@@ -353,7 +365,7 @@ impl StateMachine for KvStateMachine {
     }
 
     fn release_space(&self) -> Result<(), Error> {
-        self.shared.watches.release_large();
+        self.release_large_events();
         self.shared.store.flush()
     }
 

@@ -53,6 +53,8 @@ pub(crate) struct Live {
     pub(crate) stale: bool,
     /// The keys of the saved watch history, which is valid only for the current state. The next chunk deletes them.
     saved_history: Vec<Bytes>,
+    /// A larger watch history is not saved.
+    saved_history_bytes_max: u64,
     pub(crate) retention: Retention,
     /// The cluster of the node that runs this machine, once it is known.
     cluster: Option<u128>,
@@ -89,7 +91,15 @@ impl Writer {
         let gauges = Gauges::default();
         gauges.set(&tables, 0);
         let retention = Retention::new(tables.settings.history, book.revision, holds);
-        let live = Live { tables, stale: false, saved_history, retention, cluster: None, is_labelled: false };
+        let live = Live {
+            tables,
+            stale: false,
+            saved_history,
+            saved_history_bytes_max: u64::MAX,
+            retention,
+            cluster: None,
+            is_labelled: false,
+        };
         Self {
             live: Arc::new(RwLock::new(live)),
             gauges,

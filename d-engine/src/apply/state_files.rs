@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::Duration;
 
-use d_engine_core::space::check_optional_copy;
+use d_engine_core::space::{LARGE_JOB_BYTES, Need, Volume, check_optional_copy};
 use d_engine_core::{Error, KeyValueCounts, Result, StateMachine};
 use d_engine_kv::INSTALL_IN_PLACE_BYTES;
 
-use super::machine::{built_in, is_data_on_disk};
+use super::machine::{built_in, built_in_behind_wrappers, is_data_on_disk};
 use crate::file_names::{KV, STATE};
 use crate::remote::OwnStores;
 use crate::snapshots::store::SnapshotStore;
@@ -95,21 +95,36 @@ impl StateFiles {
     /// Flushes `machine`. For a store in memory, that writes a copy of the state which only speeds up the next start, so it is skipped
     /// unless it leaves the margins free.
     pub(super) fn flush_if_it_fits(&self, machine: &dyn StateMachine) -> Result<()> {
-        if let Some((dir, size)) = self.saved_copy(machine)
-            && let Err(error) = check_optional_copy(size.expected, size_on_disk(&dir), &dir)
+        let mut growth = 0;
+        if let Some((dir, size)) = self.saved_copy(machine) {
+            let old_bytes = size_on_disk(&dir);
+            if let Err(error) = check_optional_copy(size.expected, old_bytes, &dir) {
+                tracing::info!(%error, "skipping a flush; the next start restores the state from the log");
+                return Ok(());
+            }
+            growth = size.expected.saturating_sub(old_bytes);
+        }
+        // The watch history includes deleted values, so saving it could take back the space that a deletion has freed.
+        if let Some(built_in) = built_in_behind_wrappers(machine)
+            && let Some(volume) = self.existing(KV).and_then(|dir| Volume::of(&dir))
         {
-            tracing::info!(%error, "skipping a flush; the next start restores the state from the log");
-            return Ok(());
+            let needed = volume.needed_for(Need::Scratch { bytes: growth, file_bytes: 0 });
+            built_in.limit_saved_watch_history(volume.free.saturating_sub(needed).max(LARGE_JOB_BYTES));
         }
         machine.flush()
     }
 
     /// Has `machine` rewrite its own files without the deleted data, if they fit.
     pub(crate) fn release_space_of(&self, machine: &dyn StateMachine) -> Result<()> {
-        match self.saved_copy(machine) {
-            None => machine.release_space(),
-            Some((dir, size)) => self.snapshots.with_room(&Job::Rewrite { dir, size }, || machine.release_space()),
+        let Some((dir, size)) = self.saved_copy(machine) else { return machine.release_space() };
+        // If the old copy is small or absent, a new one frees nothing, and takes the room of the snapshot that would.
+        if let Some(built_in) = built_in_behind_wrappers(machine)
+            && check_optional_copy(size.expected, size_on_disk(&dir), &dir).is_err()
+        {
+            built_in.release_large_events();
+            return Ok(());
         }
+        self.snapshots.with_room(&Job::Rewrite { dir, size }, || machine.release_space())
     }
 
     /// Gives up the spare snapshot if that makes room for the key-value store.

@@ -193,6 +193,47 @@ async fn a_shutdown_does_not_fill_the_margin_with_a_copy_of_the_state() {
     node.shutdown().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shutdown_does_not_fill_the_margin_with_the_watch_history() {
+    let Some(disk) = disk() else { return };
+    let start = || ready(builder(NodeConfig::for_dir(disk.dir())));
+    let node = start().await;
+    for _ in 0..24 {
+        eventually(|| node.put("old", vec![7; MIB / 2])).await;
+    }
+    let deleted = node.delete("old").await.unwrap();
+    fill(&disk, &node, reserve_bytes(&disk), 4).await;
+    node.shutdown().await.unwrap();
+    assert!(disk.dir().join("kv/checkpoint").metadata().unwrap().len() < MIB as u64);
+
+    let node = start().await;
+    assert_eq!(node.get("old").await.unwrap().revision, deleted.revision);
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleting_a_third_ends_a_shortage_if_one_copy_of_the_rest_fits() {
+    for restarts in [false, true] {
+        let Some(disk) = disk() else { return };
+        let start = || ready(builder(NodeConfig::for_dir(disk.dir())));
+        let mut node = start().await;
+        let reserve = reserve_bytes(&disk);
+        for number in 0..108 {
+            eventually(|| node.put(format!("{}/{number}", number % 3), vec![7; MIB / 2])).await;
+        }
+        eventually(|| node.snapshot()).await;
+        fill(&disk, &node, reserve, 0).await;
+        eventually(|| node.delete_range(Delete::prefix("0/"))).await;
+        if restarts {
+            node.shutdown().await.unwrap();
+            node = start().await;
+        }
+        eventually(|| node.put("new", "value")).await;
+        assert_eq!(node.digest().await.unwrap().keys, 73);
+        node.shutdown().await.unwrap();
+    }
+}
+
 /// Records how many snapshots exist, complete or not, when the store is first flushed.
 struct FirstFlush {
     snapshots: PathBuf,

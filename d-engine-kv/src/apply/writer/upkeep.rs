@@ -21,6 +21,10 @@ impl Writer {
         shared.store.flush()
     }
 
+    pub(crate) fn limit_saved_history(&self, bytes: u64) {
+        write_lock(&self.live).saved_history_bytes_max = bytes;
+    }
+
     /// Empties the staging area.
     pub(crate) fn settle(&self, shared: &Shared) -> Result<()> {
         let _only_writer = write_lock(&self.live);
@@ -97,7 +101,10 @@ impl Writer {
     fn save_watch_history(&self, shared: &Shared) {
         let mut live = write_lock(&self.live);
         if !live.stale && live.saved_history.is_empty() {
-            live.saved_history = saved::save(&*shared.store, shared.watches.saved(shared.last_applied()));
+            let records = shared.watches.saved(shared.last_applied());
+            if records.iter().map(|record| record.len() as u64).sum::<u64>() <= live.saved_history_bytes_max {
+                live.saved_history = saved::save(&*shared.store, records);
+            }
         }
     }
 
