@@ -12,6 +12,8 @@ use crate::network::Id;
 const SLOW_CHECKS: &[&str] = &["repair.scrub_bytes_per_s=131072"];
 /// A node also reclaims space two seconds after its start, which must not be what shrinks the file.
 const AFTER_START: Duration = Duration::from_secs(3);
+/// The time allowed for starting a check. `verify` would wait for its end, but the writes must overlap it.
+const CHECK_START: Duration = Duration::from_secs(2);
 /// A file of this size is worth copying.
 const GROWN_BYTES: u64 = 20 << 20;
 
@@ -22,8 +24,7 @@ pub(super) fn grow_file(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
     }
     site.attempt("a start", |site| nodes.iter().all(|node| site.is_ready(*node)))?;
     site.pass(AFTER_START)?;
-    // The check outlasts this request.
-    site.call(async |client| client.verify().await);
+    site.call(async |client| Ok(tokio::time::timeout(CHECK_START, client.verify()).await));
     site.attempt("the growth of the file", |site| {
         for key in 0..BALLAST_KEYS {
             site.call(async |client| client.put_with(ballast(key)).await);
