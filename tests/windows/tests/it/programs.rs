@@ -38,6 +38,10 @@ async fn survive_a_killed_leader(engine: &str) {
         cluster.start(id, serve).unwrap();
     };
     (1..=3).for_each(|id| start(&mut cluster, id));
+    // A starting node replaces its listener, so a write that reaches it then has an unknown outcome.
+    for id in 1..=3 {
+        wait_until(dir, || output(dir, &format!("health {}", cluster.address(id))).status.success());
+    }
     let all = format!("--endpoints={} --timeout=60", cluster.addresses().join(","));
     run(dir, &format!("put before 1 {all}"));
     let leader: u64 =
