@@ -4,6 +4,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
+use d_engine_net::Txn;
+
 use super::setup::{BALLAST_KEYS, ballast};
 use super::site::Site;
 use crate::network::Id;
@@ -26,9 +28,8 @@ pub(super) fn grow_file(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
     site.pass(AFTER_START)?;
     site.call(async |client| Ok(tokio::time::timeout(CHECK_START, client.verify()).await));
     site.attempt("the growth of the file", |site| {
-        for key in 0..BALLAST_KEYS {
-            site.call(async |client| client.put_with(ballast(key)).await);
-        }
+        // One request, so that even a busy machine writes enough before the check ends.
+        site.call(async |client| client.txn((0..BALLAST_KEYS).map(ballast).fold(Txn::new(), Txn::then)).await);
         nodes.iter().all(|node| site.make_snapshot(*node))
             && nodes.iter().all(|node| file_bytes(site, *node).is_none_or(|bytes| bytes > GROWN_BYTES))
     })
