@@ -90,12 +90,22 @@ fn the_headline_shows_a_failed_learner_and_a_warning() {
     let mut page = Browser::start();
     page.open(&format!("http://{}/ui", server.address));
     eventually("it shows the cluster", || page.text("#pulse") == "live");
+    page.value("window.fetchFromNode = window.fetch");
     for (change, mood) in [
         ("notes: []", "good"),
-        ("notes: [{ level: 'warning', text: 'node 1 was not checked' }]", "warn"),
-        ("nodes: [{ node: 4, kind: 'learner', role: 'failed' }]", "bad"),
+        ("notes: [{ level: 'warning', topic: 'check', text: 'node 1 was not checked' }]", "warn"),
+        (
+            "nodes: [...cluster.nodes, { ...cluster.nodes[0], node: 4, kind: 'learner', role: 'failed', takes_part: false }]",
+            "bad",
+        ),
     ] {
-        assert_eq!(page.value(&format!("verdict({{ ...shown, may_fail: 1, {change} }})[0]")), mood);
+        page.value(&format!(
+            "window.fetch = async (...request) => {{
+                const cluster = await (await fetchFromNode(...request)).json();
+                return Response.json({{ ...cluster, may_fail: 1, notes: [], {change} }});
+            }}"
+        ));
+        eventually(mood, || page.value("document.querySelector('#state').dataset.mood") == mood);
     }
 }
 
