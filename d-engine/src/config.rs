@@ -376,6 +376,8 @@ impl NodeConfig {
         config.max_inflight_messages = raft.max_inflight_messages;
         config.max_inflight_bytes = raft.max_inflight_bytes;
         config.max_message_bytes = raft.max_message_bytes;
+        // Each read becomes one frame, which needs contiguous memory. A small node has a small window, and may have no such block free.
+        config.cold_read_bytes = config.cold_read_bytes.min(raft.max_inflight_bytes / 4);
         config.max_unapplied_bytes = raft.max_unapplied_bytes;
         config.max_command_bytes = self.max_command_bytes();
         config.max_pending_reads = self.limits.max_inflight_proposals;

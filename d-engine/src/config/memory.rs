@@ -91,6 +91,12 @@ mod tests {
     }
 
     #[test]
+    fn a_small_node_sends_old_entries_in_small_messages() {
+        let bytes = |mib: u64| fitted(NodeConfig::for_dir("x"), mib << 20).raft_config().cold_read_bytes;
+        assert_eq!([256, 512, 1024, 8192].map(bytes), [1 << 20, 2 << 20, 4 << 20, 4 << 20]);
+    }
+
+    #[test]
     fn defaults_shrink_with_the_memory_and_stay_valid() {
         let config = NodeConfig::for_dir("x").listen("127.0.0.1:9081");
         assert_eq!(fitted(config.clone(), 8 << 30), config);
