@@ -133,10 +133,19 @@ impl KvStateMachine {
     }
 
     /// Sets a directory for unnamed temporary files. If the store has no views, they hold the values that are overwritten during a
-    /// snapshot or long read. Without a directory, writes wait once those values occupy 64 MiB of memory.
+    /// snapshot or long read. Without a directory, they stay in [memory](Self::with_view_memory).
     #[must_use]
     pub fn with_scratch_directory(self, directory: impl Into<std::path::PathBuf>) -> Self {
         *lock(&self.undo.directory) = Some(directory.into());
+        self
+    }
+
+    /// Limits the memory for the values that are overwritten during a snapshot or long read, if the store has no views. Above `bytes`,
+    /// writes wait until those values can move to the [scratch directory](Self::with_scratch_directory), or the read ends. The default
+    /// is 64 MiB.
+    #[must_use]
+    pub fn with_view_memory(self, bytes: usize) -> Self {
+        self.undo.bytes_max.store(bytes, Ordering::Relaxed);
         self
     }
 

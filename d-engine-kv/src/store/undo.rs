@@ -10,7 +10,7 @@ mod tests;
 mod view;
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -22,8 +22,10 @@ use crate::format::layout::StoreRange;
 use crate::store::scan::{Pairs, Present, Scan};
 use view::UndoView;
 
-/// Writes wait while the replaced values of a view occupy more memory than this. From a quarter of it, they move to a file if possible.
+/// The default of [`UndoShared::bytes_max`].
 const BYTES_MAX: usize = 64 << 20;
+/// Replaced values move to a file, if possible, once they occupy this much memory or half of the limit.
+const SPILL_BYTES: usize = 16 << 20;
 /// A view that keeps writes waiting is cancelled once it has not been read for this long.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// A small batch can replace any number of large values, so they are read in steps.
@@ -34,27 +36,41 @@ pub(crate) struct UndoStore {
     /// Held during a write, so that views open between writes.
     writing: Mutex<()>,
     views: Mutex<Vec<Arc<UndoView>>>,
-    bytes_max: usize,
     shared: Arc<UndoShared>,
 }
 
 /// What an [`UndoStore`] shares with its state machine.
-#[derive(Default)]
 pub(crate) struct UndoShared {
     /// Set while a write waits for a view.
     pub(crate) is_full: Arc<AtomicBool>,
     /// Where views may create their files.
     pub(crate) directory: Mutex<Option<PathBuf>>,
+    /// Writes wait while the replaced values of a view occupy more memory than this.
+    pub(crate) bytes_max: AtomicUsize,
+}
+
+impl Default for UndoShared {
+    fn default() -> Self {
+        Self { is_full: Arc::default(), directory: Mutex::default(), bytes_max: BYTES_MAX.into() }
+    }
 }
 
 impl UndoStore {
     /// Returns the store itself if it has views.
     pub(crate) fn wrap(inner: Arc<dyn KvStore>, shared: Arc<UndoShared>) -> Result<Arc<dyn KvStore>> {
-        Ok(if inner.with_view(&mut |_| Ok(()))? { inner } else { Arc::new(Self::new(inner, BYTES_MAX, shared)) })
+        Ok(if inner.with_view(&mut |_| Ok(()))? { inner } else { Arc::new(Self::new(inner, shared)) })
     }
 
-    fn new(inner: Arc<dyn KvStore>, bytes_max: usize, shared: Arc<UndoShared>) -> Self {
-        Self { inner, writing: Mutex::default(), views: Mutex::default(), bytes_max, shared }
+    fn new(inner: Arc<dyn KvStore>, shared: Arc<UndoShared>) -> Self {
+        Self { inner, writing: Mutex::default(), views: Mutex::default(), shared }
+    }
+
+    fn bytes_max(&self) -> usize {
+        self.shared.bytes_max.load(Ordering::Relaxed)
+    }
+
+    fn spill_bytes(&self) -> usize {
+        SPILL_BYTES.min(self.bytes_max() / 2)
     }
 
     /// Opens a view of `keys`, or of everything.
@@ -70,9 +86,9 @@ impl UndoStore {
         let full = || {
             let views = lock(&self.views).clone();
             if let Some(directory) = &*lock(&self.shared.directory) {
-                views.iter().for_each(|view| view.spill_above(self.bytes_max / 4, directory));
+                views.iter().for_each(|view| view.spill_above(self.spill_bytes(), directory));
             }
-            views.into_iter().find(|view| view.bytes() > self.bytes_max)
+            views.into_iter().find(|view| view.bytes() > self.bytes_max())
         };
         let mut progress: Option<(u64, Instant)> = None;
         while let Some(view) = full() {
@@ -94,13 +110,14 @@ impl UndoStore {
             let (present, everything) = (Present(&*self.inner), StoreRange::new(Bytes::new(), vec![0xff; 2].into()));
             let mut scan = Scan::new(&present, everything, Direction::Forward, usize::MAX);
             let (mut pairs, mut bytes) = (Vec::new(), 0);
-            while bytes <= self.bytes_max
+            let bytes_max = self.bytes_max();
+            while bytes <= bytes_max
                 && let Some((key, value)) = scan.next_pair()?
             {
                 bytes += replaced::OVERHEAD_BYTES + key.len() + value.len();
                 pairs.push((key, Some(value)));
             }
-            views.iter().for_each(|view| if bytes <= self.bytes_max { view.detach(&pairs) } else { view.cancel() });
+            views.iter().for_each(|view| if bytes <= bytes_max { view.detach(&pairs) } else { view.cancel() });
             lock(&self.views).clear();
         }
         replace()
@@ -144,7 +161,7 @@ impl KvStore for UndoStore {
         let mut bytes = 0;
         for keys in keys.chunks(KEYS_PER_READ) {
             // No view can open while this waits, so only a batch that replaces much data does.
-            if bytes > BYTES_MAX / 4 {
+            if bytes > self.bytes_max() / 4 {
                 self.wait_for_room();
                 views = lock(&self.views).clone();
                 bytes = 0;

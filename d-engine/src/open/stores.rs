@@ -28,6 +28,8 @@ use crate::{NodeConfig, StartupError};
 
 /// The default size of the key-value machine's watch buffer.
 const WATCH_BUFFER_BYTES: u64 = 16 << 20;
+/// The default of [`KvStateMachine::with_view_memory`].
+const VIEW_MEMORY_BYTES: u64 = 64 << 20;
 
 type OpenMachine = Arc<dyn Fn(&Path) -> Result<Arc<dyn StateMachine>, Error> + Send + Sync>;
 type Extend = Arc<dyn Fn(KvStateMachine) -> Result<KvStateMachine, Error> + Send + Sync>;
@@ -273,6 +275,10 @@ impl Parts {
             let machine = machine.with_snapshot_compression(config.snapshot.compression.into());
             let machine = machine.with_value_len_max(config.limits.max_value_bytes);
             let machine = if backend.is_volatile { machine } else { machine.with_scratch_directory(dir) };
+            let machine = match memory.map(|memory| memory / 16) {
+                Some(bytes) if bytes < VIEW_MEMORY_BYTES => machine.with_view_memory(bytes as usize),
+                _ => machine,
+            };
             self.built_in = Some(match memory.map(|memory| memory / 128) {
                 Some(bytes) if bytes < WATCH_BUFFER_BYTES => machine.with_watch_history(bytes as usize),
                 _ => machine,

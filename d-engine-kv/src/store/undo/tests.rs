@@ -97,7 +97,8 @@ fn run(
 }
 
 fn store(bytes_max: usize) -> UndoStore {
-    UndoStore::new(Arc::new(MemKvStore::new()), bytes_max, Arc::default())
+    let shared = UndoShared { bytes_max: bytes_max.into(), ..UndoShared::default() };
+    UndoStore::new(Arc::new(MemKvStore::new()), Arc::new(shared))
 }
 
 proptest! {
@@ -151,6 +152,27 @@ fn a_write_waits_while_a_view_holds_too_much_and_cannot_spill() {
         drop(open);
     });
     assert!(store.get(&[2]).unwrap().is_some());
+}
+
+#[test]
+fn one_large_batch_also_waits_at_a_lowered_limit() {
+    const VALUE_BYTES: usize = 4 << 10;
+    const LIMIT: usize = 64 * VALUE_BYTES;
+    let store = store(LIMIT);
+    let puts =
+        |len| WriteBatch { ops: (0..=255).map(|key| WriteOp::Put(vec![key].into(), vec![0; len].into())).collect() };
+    store.write(puts(VALUE_BYTES)).unwrap();
+    let open = store.open(None);
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| store.write(puts(1)).unwrap());
+        while !store.shared.is_full.load(Ordering::Relaxed) && !writer.is_finished() {
+            std::thread::yield_now();
+        }
+        let held = open.view.bytes();
+        drop(open);
+        assert!((LIMIT..2 * LIMIT).contains(&held), "{held}");
+    });
+    assert_eq!(store.get(&[255]).unwrap().unwrap().len(), 1);
 }
 
 #[test]
