@@ -53,6 +53,7 @@ pub(crate) fn interrupted(rig: &Rig<'_>) -> Verdict {
             let mut handle = Handle::filled(rig)?;
             let name = server.name_of(&handle)?;
             handle.close();
+            proxy.wait_until_closed();
             proxy.arm(fault, request);
             let result = server.remote.discard(&name, &server.options);
             if !proxy.disarm() {

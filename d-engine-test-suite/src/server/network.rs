@@ -34,6 +34,7 @@ pub(crate) fn cut(rig: &Rig<'_>) -> Verdict {
     for request in 0..REQUESTS_MAX {
         let mut handle = Handle::unopened(rig)?;
         handle.when = format!("after request {request} of the first open {}", Fault::PartialRequest.describe());
+        proxy.wait_until_closed();
         proxy.arm(Fault::PartialRequest, request);
         let _may_fail = handle.try_open()?;
         if !proxy.disarm() {

@@ -9,7 +9,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 #[cfg(unix)]
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, mpsc};
+use std::sync::{Arc, Condvar, Mutex, PoisonError, mpsc};
 use std::thread;
 use std::time::Duration;
 
@@ -25,6 +25,8 @@ pub(super) const STALL_MAX: Duration = Duration::from_secs(7);
 const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for the server's reaction to the last request of a connection. Part of a request gets no response.
 const REACTION_MAX: Duration = Duration::from_millis(500);
+/// How long to wait for a closed store's connections to end. A backend may keep them in a pool instead.
+const CLOSING_MAX: Duration = Duration::from_secs(1);
 /// Lets the responses to pipelined requests accumulate, so that they count as one round trip.
 const LATENCY: Duration = Duration::from_millis(2);
 
@@ -138,6 +140,10 @@ struct State {
     /// The server has not yet reacted to a disturbed request.
     is_pending: bool,
     is_holding: bool,
+    /// The connections on which a request can still arrive.
+    connections: usize,
+    /// How many of them outlasted the last wait for their end.
+    pooled: usize,
     requests: usize,
     round_trips: Option<u64>,
     has_short_timeouts: bool,
@@ -155,6 +161,15 @@ impl Proxy {
         let proxy = Self::start();
         lock(&proxy.0.state).has_short_timeouts = true;
         proxy
+    }
+
+    /// Waits for the connections of closed stores to end. A client may send a last request in the background, which would count
+    /// towards the next fault, and so spare one of the requests under test.
+    pub(super) fn wait_until_closed(&self) {
+        let is_closing = |state: &mut State| state.connections > state.pooled;
+        let waited = self.0.changed.wait_timeout_while(lock(&self.0.state), CLOSING_MAX, is_closing);
+        let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        state.pooled = state.connections;
     }
 
     pub(super) fn arm(&self, fault: Fault, request: usize) {
@@ -220,6 +235,7 @@ where
                 is_cut: AtomicBool::new(false),
                 is_stalled: AtomicBool::new(false),
             };
+            lock(&shared.state).connections += 1;
             thread::spawn(move || link.relay());
         }
     });
@@ -249,7 +265,10 @@ where
                 let _ = (self.close)(&self.client, Shutdown::Both);
                 let _ = reacted.send(());
             });
-            if let Ok((fault, request)) = self.forward_requests() {
+            let last = self.forward_requests();
+            lock(&self.shared.state).connections -= 1;
+            self.shared.changed.notify_all();
+            if let Ok((fault, request)) = last {
                 let _ = self.disturb(fault, &request);
                 let _ = reaction.recv_timeout(REACTION_MAX);
                 lock(&self.shared.state).is_pending = false;
@@ -337,5 +356,23 @@ mod tests {
         let under = |_proxy: Proxy| call_timeout(usual);
         assert!(under(Proxy::with_short_timeouts()) < STALL_MAX);
         assert_eq!([call_timeout(usual), under(Proxy::start())], [usual; 2]);
+    }
+
+    #[test]
+    fn the_last_request_of_a_closing_connection_does_not_meet_the_next_fault() {
+        let proxy = Proxy::start();
+        let server = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let mut client = TcpStream::connect(proxied(server.local_addr().unwrap()).unwrap()).unwrap();
+        let (mut session, _) = server.accept().unwrap();
+        client.write_all(b"hello").unwrap();
+        session.read_exact(&mut [0; 5]).unwrap();
+        thread::spawn(move || {
+            thread::sleep(Duration::from_millis(20));
+            client.write_all(b"goodbye").unwrap();
+        });
+        proxy.wait_until_closed();
+        proxy.arm(Fault::PartialRequest, 0);
+        assert_eq!(io::read_to_string(session).unwrap(), "goodbye");
+        assert!(!proxy.disarm());
     }
 }
