@@ -381,7 +381,7 @@ fn only_the_tests_of_raft_ask_for_the_feature_that_breaks_rules() {
 /// Features of d-engine-raft in a build of `package`, as cargo resolves them along `edges`.
 fn features_of_raft(package: &str, edges: &str) -> String {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let tree = ["tree", "--locked", "--offline", "-p", package, "-e", edges, "-i", "d-engine-raft"];
+    let tree = ["tree", "--locked", "-p", package, "-e", edges, "-i", "d-engine-raft"];
     let tree = Command::new(cargo).args(tree).current_dir(root()).output().unwrap();
     assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));
     String::from_utf8(tree.stdout).unwrap()
@@ -416,7 +416,7 @@ const EMBEDDED_MAX: usize = 60;
 #[test]
 fn a_node_inside_of_a_program_takes_few_crates_and_none_twice() {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let tree = ["tree", "--locked", "--offline", "-p", "d-engine", "-e", "normal,build", "--prefix", "none"];
+    let tree = ["tree", "--locked", "-p", "d-engine", "-e", "normal,build", "--prefix", "none"];
     let features = ["--no-default-features", "--features", "embedded"];
     let tree = Command::new(cargo).args(tree).args(features).current_dir(root()).output().unwrap();
     assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));

@@ -34,8 +34,7 @@ fn place(name: &str) -> PathBuf {
     std::os::unix::fs::symlink(root(), place.join("d-engine")).unwrap();
     let manifest: toml::Table = read("Cargo.toml").parse().unwrap();
     let profile = toml::Table::from_iter([("dev".to_owned(), manifest["profile"]["dev"].clone())]);
-    let offline = toml::Table::from_iter([("offline".to_owned(), true.into())]);
-    let config = toml::Table::from_iter([("profile".to_owned(), profile.into()), ("net".to_owned(), offline.into())]);
+    let config = toml::Table::from_iter([("profile".to_owned(), profile.into())]);
     fs::write(place.join(".cargo/config.toml"), config.to_string()).unwrap();
     place
 }
@@ -65,7 +64,7 @@ fn run(place: &Path, script: &str) {
 fn the_template_becomes_a_backend_that_keeps_every_law_and_a_binary() {
     let readme = read("templates/adaptor/README.md");
     let begin = commands(&readme, &["cp -r", "cargo add --path", "cargo test"]);
-    // The versions that this machine has.
+    // Use the same versions as the checkout.
     let begin = begin.replace("cd my-adaptor\n", "cd my-adaptor\ncp ../d-engine/Cargo.lock .\n");
     let build = commands(&readme, &["cargo build"]);
     run(&place("template"), &format!("{begin}{build}{}", include_str!("standalone/own_binary.sh")));
