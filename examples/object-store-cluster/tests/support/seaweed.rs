@@ -136,12 +136,16 @@ impl Seaweed {
         eventually("SeaweedFS listens", || std::net::TcpStream::connect(self.address()).is_ok());
     }
 
+    /// One write proves too little. A new master accepts the write that creates its first volume, and then refuses others until it
+    /// is 15 s old. Meanwhile, a lone write waits, but concurrent ones fail with status 500.
     fn wait_until_ready(&self) {
         let probe = async |bucket: AmazonS3| {
-            bucket.put(&"probe".into(), vec![0; 4096].into()).await?;
+            for _ in 0..2 {
+                bucket.put(&"probe".into(), vec![0; 4096].into()).await?;
+            }
             bucket.get(&"probe".into()).await?.bytes().await
         };
-        eventually("SeaweedFS stores an object", || self.as_admin(probe).is_ok());
+        eventually("SeaweedFS stores objects", || self.as_admin(probe).is_ok());
     }
 
     fn run(&self, script: &str) {
