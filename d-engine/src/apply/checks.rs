@@ -29,7 +29,7 @@ const SLEEP_MIN: Duration = Duration::from_millis(5);
 /// Hashing is this many times slower while commands are being applied, so that it takes little CPU time from them.
 const BUSY_SLOWDOWN: f64 = 3.0;
 /// The interval between two measurements of the memory during a check.
-const MEMORY_INTERVAL: Duration = Duration::from_millis(250);
+const MEMORY_INTERVAL: Duration = Duration::from_millis(10);
 /// Hashing counts as stalled after this multiple of the node's stall limit without progress. The check then ends without this replica.
 const STALL_FACTOR: u32 = 5;
 /// A read that returns after all may only have been slow, as when it skips many deleted records. Later checks wait this many times longer.
@@ -208,9 +208,11 @@ impl Replica {
         cancelled: &Receiver<()>,
         memory_bytes: Option<u64>,
     ) -> Result<StateDigest> {
-        let (mut due, mut measured_at) = (Instant::now(), Instant::now());
+        let mut due = Instant::now();
         let is_above = |percent: u64| memory_bytes.is_some_and(|bytes| memory::is_above(percent, bytes));
         let ceiling = memory_ceiling(is_above, release_free_memory);
+        let is_short = || is_above_after_release(ceiling, is_above, release_free_memory);
+        let mut gauge = MemoryGauge { is_short, measured_at: Instant::now() };
         let digest = view.digest(&mut |bytes| {
             if self.view.is_digest_stalled() {
                 return Err(self.cancellation());
@@ -222,16 +224,12 @@ impl Replica {
                 + Duration::from_secs_f64(slowdown * bytes as f64 / self.bytes_per_s.max(1) as f64);
             self.expect_progress_after(due);
             let pause = Some(due.saturating_duration_since(now)).filter(|pause| *pause >= SLEEP_MIN);
-            if cancelled.recv_timeout(pause.unwrap_or_default()) != Err(RecvTimeoutError::Timeout) {
-                return Err(self.cancellation());
-            }
-            if now - measured_at >= MEMORY_INTERVAL {
-                measured_at = now;
-                if is_above_after_release(ceiling, is_above, release_free_memory) {
-                    return Err(Error::backend("the check was cancelled, because the node is short of memory"));
+            gauge.wait(pause.unwrap_or_default(), cancelled).map_err(|interruption| match interruption {
+                Interruption::Cancelled => self.cancellation(),
+                Interruption::ShortOfMemory => {
+                    Error::backend("the check was cancelled, because the node is short of memory")
                 }
-            }
-            Ok(())
+            })
         });
         // A snapshot may have replaced the state since, so neither a digest nor damage would say anything about this replica.
         if cancelled.try_recv() == Err(TryRecvError::Disconnected) { Err(self.cancellation()) } else { digest }
@@ -307,6 +305,41 @@ fn memory_ceiling(is_above: impl Fn(u64) -> bool, release: impl FnOnce()) -> u64
     (PAUSE_PERCENT..HIGHEST).find(|percent| !is_above(percent - 1)).unwrap_or(HIGHEST)
 }
 
+/// Why a check's pause ended early.
+#[derive(Debug, PartialEq, Eq)]
+enum Interruption {
+    Cancelled,
+    ShortOfMemory,
+}
+
+/// Watches the memory during a check, whose view retains all data that is overwritten meanwhile.
+struct MemoryGauge<F> {
+    is_short: F,
+    measured_at: Instant,
+}
+
+impl<F: Fn() -> bool> MemoryGauge<F> {
+    /// Waits for `pause`, and keeps measuring: the view grows with the writes, however slowly the check reads.
+    fn wait(&mut self, pause: Duration, cancelled: &Receiver<()>) -> std::result::Result<(), Interruption> {
+        let until = Instant::now() + pause;
+        loop {
+            let step = until.saturating_duration_since(Instant::now()).min(MEMORY_INTERVAL);
+            if cancelled.recv_timeout(step) != Err(RecvTimeoutError::Timeout) {
+                return Err(Interruption::Cancelled);
+            }
+            if self.measured_at.elapsed() >= MEMORY_INTERVAL {
+                if (self.is_short)() {
+                    return Err(Interruption::ShortOfMemory);
+                }
+                self.measured_at = Instant::now();
+            }
+            if Instant::now() >= until {
+                return Ok(());
+            }
+        }
+    }
+}
+
 /// Free memory that the allocator retains looks used, so it is released before a high measurement counts.
 fn is_above_after_release(percent: u64, is_above: impl Fn(u64) -> bool, release: impl FnOnce()) -> bool {
     if !is_above(percent) {
@@ -324,6 +357,16 @@ fn guarded<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_shortage_of_memory_ends_a_long_pause() {
+        let (_cancel, cancelled) = std::sync::mpsc::channel();
+        let measurements = std::cell::Cell::new(0);
+        let is_short = || measurements.replace(measurements.get() + 1) == 2;
+        let mut gauge = MemoryGauge { is_short, measured_at: Instant::now() };
+        assert_eq!(gauge.wait(Duration::from_secs(60), &cancelled), Err(Interruption::ShortOfMemory));
+        assert_eq!(gauge.wait(Duration::from_millis(30), &cancelled), Ok(()));
+    }
 
     fn ceiling(live: f64, free: f64) -> u64 {
         let used = std::cell::Cell::new(live + free);
