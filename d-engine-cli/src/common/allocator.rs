@@ -25,6 +25,9 @@ pub(crate) fn configure() {
     // These limits count mapped memory, including free memory that only the threads of one arena can reuse.
     if [Resource::Data, Resource::As].into_iter().any(|resource| getrlimit(resource).current.is_some()) {
         set(M_ARENA_MAX, 1);
+        // They also count the holes in the heap. Small values split the hole that a large buffer leaves, so the next buffer would extend
+        // the heap again. With a mapping of its own, a buffer leaves no hole.
+        set(M_MMAP_THRESHOLD, 128 << 10);
     }
 }
 
