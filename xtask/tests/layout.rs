@@ -378,13 +378,17 @@ fn only_the_tests_of_raft_ask_for_the_feature_that_breaks_rules() {
     assert_eq!(askers, ["d-engine-raft in dev-dependencies", "unify-features in dev-dependencies"]);
 }
 
-/// Features of d-engine-raft in a build of `package`, as cargo resolves them along `edges`.
-fn features_of_raft(package: &str, edges: &str) -> String {
+/// Returns the output of `cargo tree` in the workspace.
+fn cargo_tree(arguments: &[&str]) -> String {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let tree = ["tree", "--locked", "-p", package, "-e", edges, "-i", "d-engine-raft"];
-    let tree = Command::new(cargo).args(tree).current_dir(root()).output().unwrap();
+    let tree = Command::new(cargo).args(["tree", "--locked"]).args(arguments).current_dir(root()).output().unwrap();
     assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));
     String::from_utf8(tree.stdout).unwrap()
+}
+
+/// Features of d-engine-raft in a build of `package`, as cargo resolves them along `edges`.
+fn features_of_raft(package: &str, edges: &str) -> String {
+    cargo_tree(&["-p", package, "-e", edges, "-i", "d-engine-raft"])
 }
 
 #[test]
@@ -399,11 +403,8 @@ fn no_build_of_the_binary_can_break_rules() {
 #[test]
 fn selecting_unify_features_enables_the_same_features_as_cargo_test() {
     let crates = |selection: &[&str]| -> BTreeSet<String> {
-        let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-        let tree = ["tree", "--locked", "--prefix=none", "--format={p} {f}"];
-        let tree = Command::new(cargo).args(tree).args(selection).current_dir(root()).output().unwrap();
-        assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));
-        String::from_utf8(tree.stdout).unwrap().lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+        let tree = cargo_tree(&[&["--prefix=none", "--format={p} {f}"], selection].concat());
+        tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
     };
     let (unified, tested) = (crates(&["-p", "unify-features"]), crates(&[]));
     let different: Vec<_> = unified.difference(&tested).collect();
@@ -415,12 +416,8 @@ const EMBEDDED_MAX: usize = 60;
 
 #[test]
 fn a_node_inside_of_a_program_takes_few_crates_and_none_twice() {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let tree = ["tree", "--locked", "-p", "d-engine", "-e", "normal,build", "--prefix", "none"];
-    let features = ["--no-default-features", "--features", "embedded"];
-    let tree = Command::new(cargo).args(tree).args(features).current_dir(root()).output().unwrap();
-    assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));
-    let tree = String::from_utf8(tree.stdout).unwrap();
+    let embedded = ["-p", "d-engine", "--no-default-features", "--features", "embedded"];
+    let tree = cargo_tree(&[&["-e", "normal,build", "--prefix=none"][..], &embedded].concat());
     // Each line: name, version, and what else cargo has to say, for some only at the first of several places.
     let crates: BTreeSet<Vec<&str>> = tree.lines().map(|line| line.split(' ').take(2).collect()).collect();
     let names: BTreeSet<&str> = crates.iter().map(|one| one[0]).collect();
