@@ -23,14 +23,32 @@ pub(crate) fn configure() {
     set(M_MMAP_THRESHOLD, 4 << 20);
     set(M_TRIM_THRESHOLD, 4 << 20);
     // These limits count mapped memory, including free memory that only the threads of one arena can reuse.
-    if [Resource::Data, Resource::As].into_iter().any(|resource| getrlimit(resource).current.is_some()) {
+    if let Some(limit) = [Resource::Data, Resource::As].into_iter().filter_map(|kind| getrlimit(kind).current).min() {
         set(M_ARENA_MAX, 1);
-        // They also count the holes in the heap. Small values split the hole that a large buffer leaves, so the next buffer would extend
-        // the heap again. With a mapping of its own, a buffer leaves no hole.
-        set(M_MMAP_THRESHOLD, 128 << 10);
+        set(M_MMAP_THRESHOLD, mmap_threshold(limit));
     }
+}
+
+/// Returns the size from which a buffer gets its own mapping under a resource limit.
+///
+/// The limit also counts the holes in the heap. Small values split the hole that a large buffer leaves, so the next buffer would extend
+/// the heap again. A mapping leaves no hole, but costs page faults each time, so the threshold rises with the limit.
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+fn mmap_threshold(limit_bytes: u64) -> std::ffi::c_int {
+    (limit_bytes / 2048).clamp(128 << 10, 4 << 20) as std::ffi::c_int
 }
 
 /// Other allocators keep their defaults.
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
 pub(crate) const fn configure() {}
+
+#[cfg(all(test, target_os = "linux", target_env = "gnu"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_small_limit_pays_for_many_mappings() {
+        let kib = [96, 256, 1024, 8192, 1 << 40].map(|mib: u64| mmap_threshold(mib << 20) >> 10);
+        assert_eq!(kib, [128, 128, 512, 4096, 4096]);
+    }
+}
