@@ -41,6 +41,8 @@ fn blocks(page: &str) -> Vec<Block> {
         let Some(language) = line.strip_prefix("```") else { continue };
         let inside = lines.by_ref().map(|(_, line)| line).take_while(|line| !line.starts_with("```"));
         let code: String = inside.map(|line| format!("{}\n", code_of(line))).collect();
+        // The feature `redb` only re-exports that crate, but would make cargo compile `d-engine` a second time.
+        let code = code.replace("d_engine::redb::", "d_engine_redb::");
         let mut words = language.split(',');
         if words.next() == Some("rust") && !language.contains("ignore") {
             blocks.push(Block { line: number + 1, code, is_run: !language.contains("no_run") });

@@ -25,6 +25,12 @@ fn run<T: Termination>(program: fn() -> T) {
     assert_eq!(format!("{exit:?}"), format!("{:?}", ExitCode::SUCCESS));
 }
 
+/// Returns a function that gives each of the nodes 1 to 4 an address with a free port.
+fn free_addresses() -> impl Fn(u64) -> String {
+    let ports = d_engine_harness::processes::free_ports(4).unwrap();
+    move |id| format!("127.0.0.1:{}", ports[id as usize - 1])
+}
+
 #[test]
 fn the_pages_about_tuning_and_limits_name_keys_that_exist() {
     let pages = concat!(include_str!("../../docs/tuning.md"), include_str!("../../docs/limits.md"));
