@@ -1,4 +1,20 @@
-//! The names at the top of a data directory. `docs/formats.md` says what each one holds.
+//! The names at the top of a data directory.
+//!
+//! `docs/formats.md` describes those that a user may need to know. These markers matter only to the node:
+//!
+//! | Name | Contents |
+//! |---|---|
+//! | `ACCESS` | The position of the last access change |
+//! | `HISTORY_BY_REVISION` | Selects the faster layout of the history |
+//! | `LINEAGE` | An outline of the committed history |
+//! | `MEMBER_LEVELS`, `MEMBER_LIMITS`, `MEMBER_QUOTAS` | The members' feature levels, size limits and quotas |
+//! | `ORIGIN` | The source of a copied state that no check has confirmed yet |
+//! | `PROGRESS` | The vote and the end of the log at a storage failure, which the next start must find again |
+//! | `PROMOTIONS` | The learners that are meant to vote |
+//! | `READ_ONLY` | Marks a command's temporary copy of a directory, whose stores on a server are only read |
+//! | `REPAIR`, `REPAIR_DISMISSED`, `REPAIRS` | A pending repair, one that proved unnecessary, and completed ones |
+//! | `REPAIR_CLUSTER` | The cluster that an emptied node is rejoining |
+//! | `SHORT_JUMP` | Selects 14-digit revisions after a restore or recovery |
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
@@ -43,10 +59,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_manual_lists_every_name() {
+    fn every_name_is_described_once_and_all_data_in_the_manual() {
         let manual = std::fs::read_to_string("../docs/formats.md").unwrap().replace('/', "`");
-        for (name, _) in FILES {
-            assert!(manual.contains(&format!("`{name}`")), "{name}");
+        let header: String = include_str!("file_names.rs").lines().take_while(|line| line.starts_with("//!")).collect();
+        for (name, role) in FILES {
+            let quoted = format!("`{name}`");
+            assert_ne!(manual.contains(&quoted), header.contains(&quoted), "{name}");
+            assert!(manual.contains(&quoted) || *role == Role::Marker, "{name}");
         }
     }
 
