@@ -108,6 +108,8 @@ mod tests {
     fn every_block_of_the_runbooks_is_run() {
         // `kubernetes.rs` follows these sections, except that `containers.rs` stands in for Docker.
         let elsewhere = ["Container", "Kubernetes", "TLS", "Backup", "Restore on Kubernetes", "Recover on Kubernetes"];
+        // This needs a binary with a remote backend; the PostgreSQL example's tests run it.
+        let elsewhere = [&elsewhere[..], &["Clean up stores on a server"]].concat();
         let steps = scenario().unwrap();
         for file in ["deploy.md", "operations.md", "upgrade.md", "continuous-backup.md", "disaster.md"] {
             for block in runbook::blocks(file).unwrap() {
