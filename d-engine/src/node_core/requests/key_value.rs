@@ -7,11 +7,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use d_engine_api::admission::{Forward, WriteRules, check_write};
 use d_engine_api::{
-    ClientError, KvCalls, ReadMode, Reason, Reply, Result, WatchStream, answer_of, outcome_of, watch_begun,
+    ClientError, KvCalls, ReadMode, Reason, Result, WatchStream, answer_of, outcome_of, watch_begun,
     watch_queue_with_progress, watch_within,
 };
 use d_engine_core::command::{AccessControl, AppCaller, KvWatch};
-use d_engine_core::{Error, KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, LogId, Member, WatchSink};
+use d_engine_core::{KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, LogId, Member, WatchSink};
 use tokio::time::Instant;
 
 use crate::apply::machine::{answers_key_value_queries, probe};
@@ -102,21 +102,6 @@ impl NodeCore {
         let command = request.encode();
         self.check_command(&command)?;
         Ok(command)
-    }
-
-    /// Proposes a command for any state machine. Its sender may be a newer version, or a third-party client.
-    pub(crate) async fn propose(&self, command: Bytes, forward: Forward) -> Result<Reply> {
-        self.check_command(&command)?;
-        if self.is_known_to_speak_key_value() {
-            check_write(self, &KvRequest::decode_bytes(command.clone()).map_err(unreadable)?.command)?;
-        }
-        self.propose_until(command, forward, self.deadline()).await
-    }
-
-    /// Proposes a key-value command that a server has admitted.
-    pub(crate) async fn propose_checked(&self, command: Bytes, forward: Forward) -> Result<Reply> {
-        self.check_command(&command)?;
-        self.propose_until(command, forward, self.deadline()).await
     }
 
     /// Who may do what, as applied here; `None`: the state machine has no users.
@@ -281,15 +266,6 @@ impl NodeCore {
         }
     }
 
-    /// Checks that a custom state machine can decode the command. A machine stops at a command that it cannot decode, because
-    /// skipping the command would make replicas diverge. For the built-in machine, admission has already decoded it.
-    fn check_command(&self, command: &[u8]) -> Result<()> {
-        if self.is_key_value {
-            return Ok(());
-        }
-        self.call_machine(|machine| machine.check_command(command))?.map_err(unreadable)
-    }
-
     /// Refuses key-value requests unless the state machine implements that API. Call it only for such a request: an unnamed state
     /// machine is asked once.
     ///
@@ -326,13 +302,5 @@ impl NodeCore {
     /// Like [`check_key_value`](Self::check_key_value), but never asks the state machine.
     pub(crate) fn is_known_to_speak_key_value(&self) -> bool {
         self.speaks_key_value.get() == Some(&true)
-    }
-}
-
-/// The error of a command that the machine cannot read. A caller needs to know what is missing rather than that the bytes are wrong.
-fn unreadable(error: Error) -> ClientError {
-    match error {
-        Error::Unsupported { what } => Reason::Unsupported { why: what }.into(),
-        error => ClientError::malformed(error.to_string()),
     }
 }

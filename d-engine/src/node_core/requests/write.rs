@@ -1,9 +1,9 @@
 //! Submits a write on the leader, or forwards it from a follower.
 
 use bytes::Bytes;
-use d_engine_api::admission::Forward;
+use d_engine_api::admission::{Forward, check_write};
 use d_engine_api::{ClientError, FailureKind, Reason, Reply, Result, Trace, Traced};
-use d_engine_core::{KvCommand, KvRequest};
+use d_engine_core::{Error, KvCommand, KvRequest};
 use futures_util::TryFutureExt as _;
 use tokio::time::Instant;
 
@@ -15,6 +15,30 @@ use crate::transport::Attempt;
 use crate::util::{spans, trace};
 
 impl NodeCore {
+    /// Proposes a command for any state machine. Its sender may be a newer version, or a third-party client.
+    pub(crate) async fn propose(&self, command: Bytes, forward: Forward) -> Result<Reply> {
+        self.check_command(&command)?;
+        if self.is_known_to_speak_key_value() {
+            check_write(self, &KvRequest::decode_bytes(command.clone()).map_err(unreadable)?.command)?;
+        }
+        self.propose_until(command, forward, self.deadline()).await
+    }
+
+    /// Proposes a key-value command that a server has admitted.
+    pub(crate) async fn propose_checked(&self, command: Bytes, forward: Forward) -> Result<Reply> {
+        self.check_command(&command)?;
+        self.propose_until(command, forward, self.deadline()).await
+    }
+
+    /// Checks that a custom state machine can decode the command. A machine stops at a command that it cannot decode, because
+    /// skipping the command would make replicas diverge. For the built-in machine, admission has already decoded it.
+    pub(super) fn check_command(&self, command: &[u8]) -> Result<()> {
+        if self.is_key_value {
+            return Ok(());
+        }
+        self.call_machine(|machine| machine.check_command(command))?.map_err(unreadable)
+    }
+
     /// Proposes a command and waits until it is applied; passes it on, once, if another node leads.
     ///
     /// One `async` block, because each nested `async fn` keeps its arguments twice. A future of more than 1 KiB misses the
@@ -140,5 +164,13 @@ impl NodeCore {
     fn lacks_space(&self) -> bool {
         self.view.status().full.is_some() && self.events.shortage() != FailureKind::Backend
             || self.view.space.is_short()
+    }
+}
+
+/// The error of a command that the machine cannot read. A caller needs to know what is missing rather than that the bytes are wrong.
+fn unreadable(error: Error) -> ClientError {
+    match error {
+        Error::Unsupported { what } => Reason::Unsupported { why: what }.into(),
+        error => ClientError::malformed(error.to_string()),
     }
 }
