@@ -2,6 +2,27 @@
 //!
 //! Each read writes twice to the cache line of its lock, so readers that share a lock contend for that line. The lock
 //! is therefore sharded: each shard holds a reference to the state machine, and a thread always uses the same shard.
+//!
+//! # Is it the built-in state machine?
+//!
+//! The node asks this in five ways. They differ for wrappers and unnamed machines, and released programs rely on each difference.
+//!
+//! | State machine | `is_key_value` | `is_known_to_speak_key_value` | `built_in` | `built_in_behind_wrappers` | `has_only_a_store` |
+//! |---|---|---|---|---|---|
+//! | The built-in one | yes | yes | yes | yes | yes |
+//! | A wrapper that implements `wrapped` and keeps the name | yes | yes | no | yes | unless it is durable |
+//! | A wrapper that implements `wrapped` and has its own name | no | no | no | yes | no |
+//! | Any other with the name `KEY_VALUE_MACHINE` | no | yes | no | no | no |
+//! | An unnamed one that answers key-value queries | no | after the [`probe`] | no | no | no |
+//! | Any other | no | no | no | no | no |
+//!
+//! In new code, ask the question that matches the purpose:
+//!
+//! - To decode a command or a query, ask `NodeCore::is_known_to_speak_key_value`.
+//! - To skip a check or to rely on how the built-in machine behaves, ask `StateMachine::is_key_value`.
+//! - To call a method of `KvStateMachine`, use [`built_in`] and fall back to the trait. Use [`built_in_behind_wrappers`] only if a
+//!   wrapper need not see the call.
+//! - `has_only_a_store` (`state_files.rs`) only decides whether flushing the store is enough.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
