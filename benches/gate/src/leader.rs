@@ -1,1 +1,1 @@
-../../../d-engine-raft/benches/leader/mod.rs
+../../storage/benches/raft/leader/mod.rs
