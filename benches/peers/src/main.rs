@@ -1,7 +1,7 @@
 //! Compares d-engine with other systems in one run, because figures of different runs or machines cannot be compared.
 //!
-//! `d-engine-peers log` compares logs (`log.rs`), `cluster` three nodes under load (`cluster.rs`), and `consensus` consensus
-//! without disk and network (`consensus.rs`). Each prints a table.
+//! `d-engine-peers cluster` compares three nodes under load (`cluster.rs`), and `consensus` compares consensus without disk and
+//! network (`consensus.rs`). Each prints a table.
 //!
 //! Each system is a process of this program (`system NAME`, `serve.rs`) with its own callers and nodes, controlled by the first
 //! process (`system.rs`), which stops all systems but the one that is measured. To add a system, implement `Subject` and add its
@@ -9,14 +9,12 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 
 mod alternate;
 mod cluster;
 mod consensus;
-mod log;
 mod peers;
 mod serve;
 mod subject;
@@ -25,9 +23,6 @@ mod unary;
 
 use alternate::Rounds;
 use cluster::Data;
-
-/// The longest time for one batch size of logs; an idle machine needs a fraction of it.
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// Compares d-engine with other systems
 #[derive(Parser)]
@@ -38,12 +33,6 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Comparison {
-    /// Logs: the same entries, appended and synced batch by batch
-    Log {
-        /// Writes below this directory, whose disk is measured
-        #[arg(long)]
-        dir: PathBuf,
-    },
     /// Three nodes under load
     Cluster {
         /// Keeps the data of all systems below this directory, whose disk is measured
@@ -74,7 +63,6 @@ enum Comparison {
 
 fn main() -> ExitCode {
     let result = match Arguments::parse().comparison {
-        Comparison::Log { dir } => log::measure(&dir, LIMIT),
         Comparison::Cluster { dir, data, rounds } => cluster::measure(&dir, data, &rounds),
         Comparison::Consensus { dir, rounds } => consensus::measure(&dir, &rounds),
         Comparison::System { name, dir, data } => serve::serve(&name, &dir, data),
