@@ -11,35 +11,25 @@ use crate::{Failed, cargo_command, libclang, root, run, target};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Benchmark {
-    /// The logs and key-value stores of the storage engines; RocksDB is included if it can be built
+    /// The logs and key-value stores of the backends; RocksDB is included if it can be built
     Storage(Options),
-    /// The key-value state machine on each storage engine: applying, reads, watches, leases, snapshots
+    /// The key-value state machine on each backend: applying, reads, watches, leases, snapshots
     Kv(Options),
     /// Three nodes under load, called in process
     Embedded(Options),
     /// Three nodes under load, called through a client
     Grpc(Options),
-    /// Typed applications: throughput compared with a transaction, and the lateness of 100,000 timers
-    App(Options),
-    /// Writes over an application's TCP streams, compared with the built-in transport
-    Network(Options),
     /// Latency on slow networks and disks, compared with etcd and with the physical limit
     Conditions(Options),
-    /// The time until an emptied replica votes again or a killed node serves again, and write throughput during a consistency check
-    Repair(Options),
-    /// Write throughput and memory with continuous backup, also while the bucket hangs, and the speed of a replay
-    Backup(Options),
-    /// The etcd API compared with etcd, using the same client; 10,000 watches, 100,000 leases, the cost of history
-    Etcd(Options),
-    /// Every storage backend and etcd under the same work: CPU time, latency, queues, memory and disk
+    /// Every backend and etcd under the same work: CPU time, latency, memory and disk
     Backends(Options),
     /// The outage of a move from etcd by snapshot and restore
     Migration(Options),
-    /// How cost grows: every request at 100,000 and 1 million keys, 3 to 7 nodes, ten million keys, and latency during bulk work
+    /// How cost grows: every request at 100,000 and 1 million keys, and latency during bulk work
     Growth(Options),
     /// One node with more data than memory, on redb or RocksDB: loading, throughput and recovery from kill -9
     Large(Options),
-    /// One node on each storage engine: a restart after kill -9, compared with a clean restart
+    /// One node on each backend: a restart after kill -9, compared with a clean restart
     Restart(Options),
     /// A state machine with its own RocksDB database: disk space, purges, a new member, a restart and a shutdown
     OwnState(Options),
@@ -47,8 +37,6 @@ pub(crate) enum Benchmark {
     Peers(Options),
     /// Consensus compared with openraft
     Consensus(Options),
-    /// The file log compared with the raw device and raft-engine
-    Log(Options),
     /// Compares the allocations and system calls on hot paths with the committed baseline; works on a busy machine
     Gate {
         /// Records the counts as the new baseline
@@ -76,12 +64,7 @@ pub(crate) fn bench(benchmark: &Benchmark) -> Result<(), Failed> {
         Benchmark::Kv(options) => measure(&storage("machine"), options),
         Benchmark::Embedded(options) => measure(&Program::Cluster("embedded"), options),
         Benchmark::Grpc(options) => measure(&Program::Cluster("grpc"), options),
-        Benchmark::App(options) => measure(&Program::Cluster("app"), options),
-        Benchmark::Network(options) => measure(&Program::Cluster("network"), options),
         Benchmark::Conditions(options) => measure(&Program::Cluster("conditions"), options),
-        Benchmark::Repair(options) => measure(&Program::Cluster("repair"), options),
-        Benchmark::Backup(options) => measure(&Program::Cluster("backup"), options),
-        Benchmark::Etcd(options) => measure(&Program::Cluster("etcd"), options),
         Benchmark::Backends(options) => measure(&Program::Cluster("backends"), options),
         Benchmark::Migration(options) => measure(&Program::Script("migration.sh"), options),
         Benchmark::Growth(options) => measure(&Program::Cluster("growth"), options),
@@ -90,7 +73,6 @@ pub(crate) fn bench(benchmark: &Benchmark) -> Result<(), Failed> {
         Benchmark::OwnState(options) => measure(&Program::Cluster("own-state"), options),
         Benchmark::Peers(options) => measure(&Program::Peers("cluster"), options),
         Benchmark::Consensus(options) => measure(&Program::Peers("consensus"), options),
-        Benchmark::Log(options) => measure(&Program::Peers("log"), options),
         Benchmark::Gate { update } => run(
             "the gate",
             cargo(&target()?, "run --quiet --locked -p gate -- check").args(update.then_some("--update")),
@@ -153,14 +135,9 @@ enum Program {
 impl Program {
     fn build(&self, target: &Path) -> Command {
         match self {
-            Self::Cluster("backup") => cargo(
-                target,
-                "build --release --locked -p cluster-bench -p d-engine-cli --features=d-engine-cli/backup",
-            ),
             Self::Cluster("backends" | "growth") if includes_rocksdb() => cargo(
                 target,
-                "build --release --locked -p cluster-bench -p d-engine-cli \
-                 --features=cluster-bench/rocksdb,d-engine-cli/rocksdb",
+                "build --release --locked -p cluster-bench -p d-engine-cli --features=d-engine-cli/rocksdb",
             ),
             Self::Cluster("own-state") => cargo(target, "build --release --locked -p cluster-bench -p rocksdb-cluster"),
             // Some of its subcommands start the d-engine binary.

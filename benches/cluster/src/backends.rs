@@ -2,13 +2,10 @@
 //!
 //! Only one cluster runs at a time, because its background work would slow down another. Each part starts a new one.
 
-mod app;
 mod client;
 mod cold;
 mod data;
 mod native;
-mod plot;
-mod queue;
 mod replace;
 mod requests;
 mod results;
@@ -43,7 +40,7 @@ pub(crate) struct Backends {
     dir: PathBuf,
     #[command(flatten)]
     binary: Binary,
-    /// Another d-engine binary, which is measured next to the first in every part but app
+    /// Another d-engine binary, which is measured next to the first
     #[arg(long, value_name = "PROGRAM")]
     baseline: Option<PathBuf>,
     /// Adds columns for RocksDB and redb with snapshot.checkpoints
@@ -55,8 +52,8 @@ pub(crate) struct Backends {
     /// The etcd binary
     #[arg(long, default_value = "etcd")]
     etcd: PathBuf,
-    /// Measures only these systems
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Kind::available())]
+    /// Measures only these systems; by default etcd and every backend that the binary includes
+    #[arg(long, value_enum, value_delimiter = ',')]
     systems: Vec<Kind>,
     /// Measures only these parts
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Part::value_variants().to_vec())]
@@ -67,31 +64,22 @@ pub(crate) struct Backends {
     /// Also writes the figures of every round to this file, which is updated during the run
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Also draws the CPU time of puts and gets, at the last of --keys, into this SVG file
-    #[arg(long, value_name = "FILE")]
-    plot: Option<PathBuf>,
     #[command(flatten)]
     sizes: Sizes,
 }
 
 #[derive(Args, Serialize)]
 struct Sizes {
-    /// Numbers of keys in every part but queue and app, each on a new cluster; a million keys are 261 MiB
+    /// Numbers of keys, each on a new cluster; a million keys are 261 MiB
     #[arg(long, value_delimiter = ',', default_values_t = [100_000, 3_000_000], value_parser = value_parser!(u64).range(1..))]
     keys: Vec<u64>,
-    /// The cache of the disk backends in every part but app
+    /// The cache of the disk backends
     #[arg(long, default_value_t = 256, value_parser = value_parser!(u32).range(1..))]
     cache_mib: u32,
     /// Puts of random keys, which include four compactions and a snapshot; by default one per key, which is about how often a
     /// large store takes snapshots
     #[arg(long, value_parser = value_parser!(u64).range(1_000..))]
     puts: Option<u64>,
-    /// Jobs that pass through the queue in the part queue
-    #[arg(long, default_value_t = 50_000, value_parser = value_parser!(u64).range(1..))]
-    jobs: u64,
-    /// Jobs that pass through the typed application
-    #[arg(long, default_value_t = 10_000, value_parser = value_parser!(u64).range(1..))]
-    app_jobs: u64,
     /// Seconds of each kind of read; the latency of puts is measured for three times as long
     #[arg(long, default_value_t = 1.0, value_parser = crate::seconds)]
     seconds: f64,
@@ -101,51 +89,30 @@ struct Sizes {
 enum Part {
     /// The etcd API: CPU time per request, latency during a compaction and a snapshot, memory and disk use
     Requests,
-    /// The etcd API: reading the head of a queue, before and after many jobs
-    Queue,
     /// The native client, without history: puts, gets and pages
     Native,
     /// The etcd API: gets and puts while the store is not in the page cache
     Cold,
     /// An empty member catches up: time, CPU time, and the latency of puts meanwhile
     Replace,
-    /// A job queue, on three nodes in this process
-    App,
 }
 
 impl Backends {
-    /// Selects only the part `requests`, on 10,000 keys in the file engine and in etcd.
-    pub(crate) fn file_and_etcd(dir: &Path, binary: &Binary, etcd: &Path, rounds: u32, seconds: f64) -> Self {
-        Self {
-            dir: dir.into(),
-            binary: binary.clone(),
-            baseline: None,
-            local_snapshots: false,
-            set: Vec::new(),
-            etcd: etcd.into(),
-            systems: vec![Kind::Etcd, Kind::File],
-            only: vec![Part::Requests],
-            rounds,
-            json: None,
-            plot: None,
-            sizes: Sizes { keys: vec![10_000], cache_mib: 256, puts: None, jobs: 0, app_jobs: 0, seconds },
-        }
-    }
-
     pub(crate) async fn measure(&self) -> Result<()> {
         if !cfg!(target_os = "linux") {
             return Err("this benchmark reads /proc, which requires Linux".into());
         }
         let mut systems = self.systems()?;
         if !self.only.iter().any(|part| systems.iter().any(|system| part.applies_to(system))) {
-            return Err("etcd has only the parts requests and queue, and cold needs a store on disk; change --systems or --only".into());
+            return Err(
+                "etcd has only the part requests, and cold needs a store on disk; change --systems or --only".into()
+            );
         }
         let mut results = Results::new(systems.iter().map(System::name).collect());
         self.save(&results)?;
         for round in 1..=self.rounds {
             for &part in &self.only {
-                let sizes = if part.depends_on_keys() { &self.sizes.keys[..] } else { &self.sizes.keys[..1] };
-                for &keys in sizes {
+                for &keys in &self.sizes.keys {
                     for system in systems.iter().filter(|system| part.applies_to(system)) {
                         self.measure_part(part, system, Data { keys }, round, &mut results).await?;
                     }
@@ -166,7 +133,7 @@ impl Backends {
         round: u32,
         results: &mut Results,
     ) -> Result<()> {
-        let prefix = if part.depends_on_keys() { row_prefix(data.keys) } else { String::new() };
+        let prefix = format!("{} keys: ", data.keys);
         let what = format!("round {round}, {prefix}{}, {}", name(&part), system.name());
         eprintln!("{what}");
         let dir = tempfile::tempdir_in(&self.dir)?;
@@ -187,7 +154,10 @@ impl Backends {
             return Err(format!("{} does not exist", missing.display()).into());
         }
         let mut systems = Vec::new();
-        for &kind in Kind::value_variants().iter().filter(|kind| self.systems.contains(kind)) {
+        for &kind in Kind::value_variants() {
+            if !self.is_selected(kind)? {
+                continue;
+            }
             let program = if kind == Kind::Etcd { self.etcd.clone() } else { self.binary.path()? };
             let plain = System { kind, program, variant: Variant::Plain, settings: self.set.clone() };
             systems.push(plain.clone());
@@ -201,23 +171,24 @@ impl Backends {
         Ok(systems)
     }
 
-    fn save(&self, results: &Results) -> Result<()> {
-        if let Some(path) = &self.plot
-            && let Some(&keys) = self.sizes.keys.last()
-        {
-            std::fs::write(path, plot::svg(results, &row_prefix(keys)))
-                .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+    fn is_selected(&self, kind: Kind) -> Result<bool> {
+        if !self.systems.is_empty() {
+            return Ok(self.systems.contains(&kind));
         }
+        if kind == Kind::Etcd {
+            return Ok(true);
+        }
+        let refusal = kind.refusal_by(&self.binary.path()?, &self.dir)?;
+        Ok(refusal.inspect(|why| eprintln!("skipping {}: {why}", name(&kind))).is_none())
+    }
+
+    fn save(&self, results: &Results) -> Result<()> {
         let Some(path) = &self.json else { return Ok(()) };
         let mut json = results.json();
         json["sizes"] = serde_json::to_value(&self.sizes)?;
         let written = std::fs::write(path, format!("{json:#}\n"));
         Ok(written.map_err(|error| format!("cannot write {}: {error}", path.display()))?)
     }
-}
-
-fn row_prefix(keys: u64) -> String {
-    format!("{keys} keys: ")
 }
 
 impl Sizes {
@@ -231,18 +202,13 @@ impl Sizes {
 }
 
 impl Part {
-    fn depends_on_keys(self) -> bool {
-        matches!(self, Self::Requests | Self::Native | Self::Cold | Self::Replace)
-    }
-
     fn applies_to(self, system: &System) -> bool {
         match self {
-            Self::Requests | Self::Queue => true,
+            Self::Requests => true,
             Self::Native => system.kind != Kind::Etcd,
             // The page cache does not give up the pages of etcd's mapped file.
             Self::Cold => matches!(system.kind, Kind::Rocksdb | Kind::Redb | Kind::Sled),
             Self::Replace => !matches!(system.kind, Kind::Etcd | Kind::Mem),
-            Self::App => system.kind != Kind::Etcd && system.variant == Variant::Plain,
         }
     }
 
@@ -258,11 +224,9 @@ impl Part {
             Self::Requests => {
                 requests::measure(system.servers(dir, sizes.cache_mib).await?, system.kind, data, sizes, column).await
             }
-            Self::Queue => queue::measure(system.servers(dir, sizes.cache_mib).await?, sizes, column).await,
             Self::Native => native::measure(system.processes(dir, sizes.cache_mib).await?, data, sizes, column).await,
             Self::Cold => cold::measure(system.servers(dir, sizes.cache_mib).await?, data, column).await,
             Self::Replace => replace::measure(system, data, sizes, dir, column).await,
-            Self::App => app::measure(system.kind.engine()?, sizes.app_jobs, dir, column).await,
         }
     }
 }

@@ -15,7 +15,7 @@ use serde::Serialize;
 use three_nodes::Result;
 
 use crate::alternate::alternate;
-use crate::etcd::calls;
+use crate::etcd_calls;
 use crate::processes::Binary;
 
 const KEYS: u32 = 1000;
@@ -173,7 +173,7 @@ impl Comparison {
             None => Servers::of_etcd_under(conditions, &self.etcd, &dir.join("other")).await?,
         };
         let ours = Servers::of_d_engine_under(conditions, program, &dir.join("d-engine")).await?;
-        tokio::try_join!(calls::fill(&ours, KEYS), calls::fill(&other, KEYS))?;
+        tokio::try_join!(etcd_calls::fill(&ours, KEYS), etcd_calls::fill(&other, KEYS))?;
         Ok([ours, other])
     }
 
@@ -185,7 +185,7 @@ impl Comparison {
         let ([ours, other], ratio) = alternate(&load, async |side, counts| {
             let servers = &systems[side];
             let node = if work.is_at_follower() { servers.follower().await? } else { servers.leader().await?.endpoint };
-            let (round, cost) = calls::round(servers, &node, call, KEYS, &load).await?;
+            let (round, cost) = etcd_calls::round(servers, &node, call, KEYS, &load).await?;
             let per_request_us = cost.processor.as_secs_f64() * 1e6 / round.answered().max(1) as f64;
             server_cpu_us[side].extend(counts.then_some(per_request_us));
             Ok(round)

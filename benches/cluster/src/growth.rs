@@ -1,4 +1,4 @@
-//! How cost grows with the number of keys and nodes. Requests are measured on one node, with history on and a concurrent writer.
+//! How cost grows with the number of keys. Requests are measured on one node, with history on and a concurrent writer.
 //! Bulk work is measured on three nodes, with a live watch and a lock as well.
 
 mod bulk;
@@ -6,9 +6,7 @@ mod etcd;
 mod live;
 mod meter;
 mod native;
-mod nodes;
 mod resumed;
-mod store;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -43,10 +41,6 @@ const HOUR: Duration = Duration::from_secs(3_600);
 enum Part {
     /// The time and memory of every request at each of --keys, and how it delays a concurrent writer
     Requests,
-    /// The leader's CPU time per write with 3, 5 and 7 nodes
-    Nodes,
-    /// Writes to a file store with --store-keys, and with ten times as many
-    Store,
     /// How 500 resumed watches delay puts, a live watch and a lock; their CPU time, compared with etcd's
     Watches,
     /// The same delays after a leader change with many leases; the growth of the idle log
@@ -68,15 +62,9 @@ pub(crate) struct Growth {
     #[arg(long, value_delimiter = ',', default_values_t = [100_000, 1_000_000], value_parser = clap::value_parser!(u64).range(1_000..))]
     keys: Vec<u64>,
     /// Measures only these parts
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Nodes, Part::Store, Part::Requests, Part::Watches, Part::Leases, Part::Jobs, Part::Removals])]
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Requests, Part::Watches, Part::Leases, Part::Jobs, Part::Removals])]
     only: Vec<Part>,
-    /// Keys of the smaller store
-    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
-    store_keys: u64,
-    /// Seconds of each round of the parts nodes and store
-    #[arg(long, default_value_t = 3.0, value_parser = crate::seconds)]
-    seconds: f64,
-    /// Storage engines of the parts watches, leases, jobs and removals
+    /// Backends of the parts watches, leases, jobs and removals
     #[arg(long, value_delimiter = ',', default_value = "file")]
     engines: Vec<String>,
     /// Past changes in the part watches, and keys with a TTL in the parts leases, jobs and removals
@@ -96,12 +84,10 @@ pub(crate) struct Growth {
 impl Growth {
     pub(crate) async fn measure(&self) -> Result<()> {
         for part in &self.only {
-            let dir = tempfile::tempdir_in(&self.dir)?;
             match part {
                 Part::Requests => self.requests().await?,
-                Part::Nodes => report::print("nodes", nodes::measure(self, &self.binary.path()?, dir.path()).await),
-                Part::Store => report::print("store", store::measure(self, dir.path())),
                 Part::Watches => {
+                    let dir = tempfile::tempdir_in(&self.dir)?;
                     report::print("watches on etcd", resumed::on_etcd(&self.etcd, dir.path(), self.bulk).await);
                     self.on_each_engine(Cluster::watches).await?;
                 }
@@ -126,10 +112,6 @@ impl Growth {
             part(&cluster).await?;
         }
         Ok(())
-    }
-
-    fn round(&self) -> Duration {
-        Duration::from_secs_f64(self.seconds)
     }
 
     async fn requests(&self) -> Result<()> {

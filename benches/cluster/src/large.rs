@@ -1,4 +1,4 @@
-//! One node whose data is larger than its memory limit, on each storage engine: loading, throughput, and recovery from `kill -9`.
+//! One node whose data is larger than its memory limit, on each backend: loading, throughput, and recovery from `kill -9`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,7 +22,7 @@ pub(crate) struct Large {
     dir: PathBuf,
     #[command(flatten)]
     binary: Binary,
-    /// Storage engines, measured one after the other; the binary must include them
+    /// Backends, measured one after the other; the binary must include them
     #[arg(long, value_delimiter = ',', default_value = "redb")]
     engines: Vec<String>,
     /// MiB of incompressible values

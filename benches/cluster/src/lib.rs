@@ -10,7 +10,7 @@ use bytes::Bytes;
 use clap::ValueEnum;
 use d_engine::file::{FileKvStore, FileStorageEngine};
 use d_engine::mem::{MemKvStore, MemStorageEngine};
-use d_engine::{Client, ClientError, ClientOptions, KeyValue, Node, NodeConfig, ReadMode};
+use d_engine::{Client, ClientError, ClientOptions, KeyValue, Node, ReadMode};
 use d_engine_harness::load::{Figures, Load};
 use three_nodes::{Result, free_peers, member, start};
 
@@ -59,18 +59,10 @@ impl Cluster {
     /// # Errors
     /// A node does not start, or is not ready within a minute.
     pub async fn start(dir: &Path, engine: Engine) -> Result<Self> {
-        Self::start_with(dir, engine, Ok).await
-    }
-
-    /// Like [`start`](Cluster::start), but passes each node's configuration through `adjust`.
-    ///
-    /// # Errors
-    /// Also the errors of `adjust`.
-    pub async fn start_with(dir: &Path, engine: Engine, adjust: fn(NodeConfig) -> Result<NodeConfig>) -> Result<Self> {
         let peers = free_peers()?;
         let mut nodes = Vec::new();
         for (id, _) in &peers {
-            let mut config = adjust(member(*id, &peers, dir)?.lease_reads(true))?;
+            let mut config = member(*id, &peers, dir)?.lease_reads(true);
             let data = dir.join(format!("n{id}"));
             nodes.push(match engine {
                 Engine::File => {

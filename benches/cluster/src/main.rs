@@ -1,27 +1,22 @@
 //! Benchmarks of a cluster: throughput and latency under load, how cost grows, and recovery.
 //!
-//! `embedded`, `grpc`, `app` and `network` run the nodes and the load in this process. The others run nodes as processes, so that a
+//! `embedded` and `grpc` run the nodes and the load in this process. The others run nodes as processes, so that a
 //! node's cost excludes the load. `cargo xtask bench` builds this program, checks that the machine is idle, and runs it.
 #![allow(clippy::print_stdout, reason = "the figures")]
 #![allow(clippy::print_stderr, reason = "what is being measured")]
 #![allow(clippy::cast_precision_loss, reason = "figures for people")]
 
 mod alternate;
-mod app;
 mod backends;
-mod backup;
 mod conditions;
-mod etcd;
+mod etcd_calls;
 mod growth;
 mod large;
-mod network;
 mod own_state;
 mod processes;
-mod repair;
 mod repeat;
 mod report;
 mod restart;
-mod samples;
 mod writes;
 
 use std::path::PathBuf;
@@ -50,25 +45,15 @@ enum Benchmark {
     Embedded(UnderLoad),
     /// Three nodes under load, called through a client
     Grpc(UnderLoad),
-    /// Typed applications: throughput compared with a transaction, and the lateness of timers
-    App(app::Typed),
-    /// Writes over an application's TCP streams, compared with the built-in transport
-    Network(network::Comparison),
     /// Latency on slow networks and disks, compared with etcd and with the physical limit
     Conditions(conditions::Comparison),
-    /// The time until an emptied replica votes again or a killed node serves again, and write throughput during a consistency check
-    Repair(repair::Repair),
-    /// Write throughput and memory with continuous backup, also while the bucket hangs, and the speed of a replay
-    Backup(backup::Backup),
-    /// The etcd API: its rates beside etcd's, and the cost of watchers, leases and history
-    Etcd(etcd::Etcd),
-    /// Every storage backend and etcd under the same work: CPU time, latency, queues, memory, disk and the logs
+    /// Every backend and etcd under the same work: CPU time, latency, memory and disk
     Backends(backends::Backends),
-    /// How cost grows: every request at 100,000 and 1 million keys, 3 to 7 nodes, and a store with ten million keys
+    /// How cost grows: every request at 100,000 and 1 million keys, and latency during bulk work
     Growth(growth::Growth),
-    /// One node with more data than memory, on each storage engine: loading, throughput and recovery
+    /// One node with more data than memory, on each backend: loading, throughput and recovery
     Large(large::Large),
-    /// One node on each storage engine: a restart after kill -9, compared with a clean restart
+    /// One node on each backend: a restart after kill -9, compared with a clean restart
     Restart(restart::Restart),
     /// A state machine with its own RocksDB database: disk space, purges, a new member, a restart and a shutdown
     OwnState(own_state::OwnState),
@@ -140,12 +125,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
     match benchmark {
         Benchmark::Embedded(load) => load.measure(Api::Embedded).await?,
         Benchmark::Grpc(load) => load.measure(Api::Grpc).await?,
-        Benchmark::App(typed) => typed.measure().await?,
-        Benchmark::Network(comparison) => comparison.measure().await?,
         Benchmark::Conditions(comparison) => comparison.measure().await?,
-        Benchmark::Repair(repair) => repair.measure().await?,
-        Benchmark::Backup(backup) => backup.measure().await?,
-        Benchmark::Etcd(etcd) => etcd.measure().await?,
         Benchmark::Backends(backends) => backends.measure().await?,
         Benchmark::Growth(growth) => growth.measure().await?,
         Benchmark::Large(large) => large.measure().await?,

@@ -37,8 +37,6 @@ pub(crate) struct Processes {
     /// A client that knows all nodes.
     pub(crate) client: Client,
     program: PathBuf,
-    /// Environment variables of the nodes.
-    pub(crate) environment: Vec<(&'static str, String)>,
 }
 
 impl Processes {
@@ -53,7 +51,7 @@ impl Processes {
     pub(crate) fn new(program: &Path, dir: &Path, count: usize) -> Result<Self> {
         let nodes = LocalCluster::new(dir, count)?;
         let client = client(nodes.addresses())?;
-        Ok(Self { nodes, client, program: program.into(), environment: Vec::new() })
+        Ok(Self { nodes, client, program: program.into() })
     }
 
     pub(crate) async fn start_all(&mut self, settings: &[&str]) -> Result<()> {
@@ -65,7 +63,6 @@ impl Processes {
     pub(crate) fn start_node(&mut self, id: u64, settings: &[&str]) -> Result<()> {
         let mut command = self.nodes.serve(&self.program, id, false);
         command.args(["--log", "info", "--log-json"]).args(settings.iter().flat_map(|setting| ["--set", setting]));
-        command.envs(self.environment.clone());
         Ok(self.nodes.start(id, command)?)
     }
 
@@ -87,12 +84,6 @@ impl Processes {
     pub(crate) async fn leader(&mut self) -> Result<u64> {
         let client = &self.client;
         Ok(self.nodes.leader(async |address: &str| status(client, address).await.ok()?.leader).await?)
-    }
-
-    /// A node that is not the leader.
-    pub(crate) async fn follower(&mut self) -> Result<u64> {
-        let leader = self.leader().await?;
-        self.nodes.ids().into_iter().find(|id| *id != leader).ok_or_else(|| "there is no follower".into())
     }
 
     pub(crate) async fn status(&self, id: u64) -> Result<NodeStatus> {

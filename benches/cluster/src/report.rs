@@ -17,16 +17,8 @@ pub(crate) fn stated(what: &str, value: f64) -> Row {
     format!("{what:<100} {value:>10.2}")
 }
 
-pub(crate) fn at_least(what: &str, value: f64, target: f64) -> Row {
-    format!("{}  ≥ {target}{}", stated(what, value), verdict(value >= target))
-}
-
 pub(crate) fn at_most(what: &str, value: f64, target: f64) -> Row {
-    format!("{}  ≤ {target}{}", stated(what, value), verdict(value <= target))
-}
-
-fn verdict(is_met: bool) -> &'static str {
-    if is_met { "" } else { ", missed" }
+    format!("{}  ≤ {target}{}", stated(what, value), if value <= target { "" } else { ", missed" })
 }
 
 /// Bytes in MiB.

@@ -8,12 +8,18 @@ use d_engine_harness::processes::log_tails;
 use three_nodes::Result;
 
 use crate::processes::{Binary, Processes};
-use crate::repair::QUIET;
-use crate::report::{Row, at_most, stated};
+use crate::report::stated;
 use crate::writes::{self, key, value};
 
 /// The number of keys that are compared after each restart.
 const CHECKED_KEYS: u64 = 2000;
+/// Nothing runs in the background except the snapshots that the benchmark requests.
+const QUIET: &[&str] = &[
+    "repair.check_interval_ms=0",
+    "repair.scrub_interval_ms=0",
+    "snapshot.entries=1000000000",
+    "snapshot.bytes=1099511627776",
+];
 
 #[derive(Debug, Args)]
 pub(crate) struct Restart {
@@ -22,7 +28,7 @@ pub(crate) struct Restart {
     dir: PathBuf,
     #[command(flatten)]
     binary: Binary,
-    /// Storage engines, measured one after the other; the binary must include them
+    /// Backends, measured one after the other; the binary must include them
     #[arg(long, value_delimiter = ',', default_value = "file,redb")]
     engines: Vec<String>,
     /// Number of keys
@@ -76,33 +82,6 @@ impl Restart {
         show("    ÷ clean restart", crashed / clean);
         Ok(node.nodes.kill(1)?)
     }
-}
-
-/// Kills and restarts each of three nodes, which have `keys` keys in their snapshots and `entries` entries to replay.
-pub(crate) async fn in_cluster(program: &Path, dir: &Path, keys: u64, entries: u64) -> Result<Vec<Row>> {
-    const VALUE_BYTES: usize = 256;
-    const CALLERS: usize = 400;
-    let mut cluster = Processes::start(program, dir, 3, QUIET).await?;
-    eprintln!("  {keys} keys of {VALUE_BYTES} bytes, snapshots on all nodes, {entries} entries");
-    writes::fill(&cluster.client, keys, VALUE_BYTES).await?;
-    let leader = cluster.leader().await?;
-    let last = cluster.status(leader).await?.commit;
-    for id in cluster.nodes.ids() {
-        cluster.wait_until(id, "has applied the fill", |status| status.applied >= last).await?;
-        cluster.snapshot(id).await?;
-    }
-    writes::append(&cluster.client, entries, CALLERS).await?;
-
-    let leader = cluster.leader().await?;
-    let stored = Stored::on(&cluster, leader, keys, VALUE_BYTES).await?;
-    let followers = cluster.nodes.ids().into_iter().filter(|id| *id != leader);
-    let mut slowest = 0.0_f64;
-    for id in followers.chain([leader]) {
-        cluster.nodes.kill(id)?;
-        slowest = slowest.max(restart(&mut cluster, id, QUIET, &stored).await?);
-    }
-    let what = format!("slowest restart after kill -9, with {keys} keys and {entries} entries to replay, s");
-    Ok(vec![at_most(&what, slowest, 3.0)])
 }
 
 async fn restart(cluster: &mut Processes, id: u64, settings: &[&str], stored: &Stored) -> Result<f64> {

@@ -6,7 +6,8 @@ mod conditions;
 #[cfg(target_os = "linux")]
 mod slow_fsyncs;
 
-pub use conditions::{Conditions, SlowLink};
+pub use conditions::Conditions;
+use conditions::SlowLink;
 
 use std::path::Path;
 use std::process::Command;

@@ -10,8 +10,8 @@ use d_engine_etcd::proto::etcdserverpb::request_op::Request;
 use d_engine_etcd::proto::etcdserverpb::watch_client::WatchClient;
 use d_engine_etcd::proto::etcdserverpb::watch_request::RequestUnion;
 use d_engine_etcd::proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, SnapshotRequest, TxnRequest,
-    WatchCreateRequest, WatchRequest,
+    CompactionRequest, PutRequest, RangeRequest, RequestOp, SnapshotRequest, TxnRequest, WatchCreateRequest,
+    WatchRequest,
 };
 use three_nodes::Result;
 use tokio::time::timeout;
@@ -20,7 +20,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::BACKGROUND_TIMEOUT;
 use super::data::Data;
-use crate::etcd::calls::{self, CONNECTIONS};
+use crate::etcd_calls::{self, CONNECTIONS};
 use crate::processes::STEP_TIMEOUT;
 use crate::repeat::{Until, repeat};
 use crate::writes::{KEYS_END, key, value};
@@ -48,22 +48,10 @@ impl EtcdClient {
     }
 
     pub(super) async fn fill(&self, keys: Range<u64>, value_bytes: usize) -> Result<()> {
-        self.bulk(keys, move |number| {
+        let request = move |number| {
             let (key, value) = (key(number).into(), value(number, value_bytes));
             Request::RequestPut(PutRequest { key, value, ..PutRequest::default() })
-        })
-        .await
-    }
-
-    /// Deletes each key separately, as the consumers of a queue do.
-    pub(super) async fn delete(&self, keys: Range<u64>) -> Result<()> {
-        self.bulk(keys, |number| {
-            Request::RequestDeleteRange(DeleteRangeRequest { key: key(number).into(), ..DeleteRangeRequest::default() })
-        })
-        .await
-    }
-
-    async fn bulk(&self, keys: Range<u64>, request: impl Fn(u64) -> Request + Clone + Send + 'static) -> Result<()> {
+        };
         let (client, Range { start, end }) = (self.clone(), keys);
         let transaction = move |number| {
             let first = start + number * BULK_OPERATIONS;
@@ -142,7 +130,7 @@ impl EtcdClient {
     }
 
     pub(super) async fn update(self, number: u64, seed: u64) -> Outcome {
-        calls::update(self.channel(), key(number).into(), value(seed, 2_048)).await
+        etcd_calls::update(self.channel(), key(number).into(), value(seed, 2_048)).await
     }
 
     pub(super) async fn revision(&self) -> Result<i64> {

@@ -38,11 +38,6 @@ pub(super) struct Column<'a> {
 }
 
 impl Results {
-    pub(super) fn medians(&self, name: &str) -> Vec<(&String, f64)> {
-        let row = self.rows.iter().find(|row| row.name == name);
-        self.systems.iter().filter_map(|system| Some((system, row?.spread(system)?.median))).collect()
-    }
-
     pub(super) fn new(systems: Vec<String>) -> Self {
         Self { systems, rows: Vec::new(), failures: Vec::new() }
     }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::ValueEnum;
 use cluster_bench::name;
 use cluster_bench::servers::Servers;
-use d_engine::config::Engine;
+use d_engine_harness::processes::LocalCluster;
 use three_nodes::Result;
 
 use super::results::baseline_of;
@@ -79,23 +79,11 @@ impl System {
 }
 
 impl Kind {
-    /// Returns etcd and the backends that are compiled into this program.
-    pub(super) fn available() -> Vec<Self> {
-        Self::value_variants().iter().copied().filter(|kind| *kind == Self::Etcd || kind.engine().is_ok()).collect()
-    }
-
-    /// Returns the engine for a node in this process.
-    pub(super) fn engine(self) -> Result<Engine> {
-        match self {
-            Self::File => Ok(Engine::File),
-            Self::Mem => Ok(Engine::Mem),
-            #[cfg(feature = "rocksdb")]
-            Self::Rocksdb => Ok(Engine::Rocksdb),
-            #[cfg(feature = "redb")]
-            Self::Redb => Ok(Engine::register::<d_engine_redb::Redb>()),
-            #[cfg(feature = "sled")]
-            Self::Sled => Ok(Engine::Sled),
-            _ => Err(format!("cluster-bench was built without the feature {}", name(&self)).into()),
-        }
+    /// Returns the message with which `program` refuses to serve on this backend, if it does. It starts no node.
+    pub(super) fn refusal_by(self, program: &Path, dir: &Path) -> Result<Option<String>> {
+        let dir = tempfile::tempdir_in(dir)?;
+        let mut serve = LocalCluster::new(dir.path(), 1)?.serve(program, 1, false);
+        let output = serve.args(["--check", "--engine", &name(&self)]).output()?;
+        Ok((!output.status.success()).then(|| String::from_utf8_lossy(&output.stderr).trim().to_owned()))
     }
 }

@@ -34,7 +34,7 @@ impl Conditions {
 }
 
 /// A TCP proxy that delays each direction by half a round trip. It uses threads, because tokio rounds its timers to milliseconds.
-pub struct SlowLink {
+pub(super) struct SlowLink {
     /// Where the proxy listens.
     pub address: SocketAddr,
     is_closed: Arc<AtomicBool>,
@@ -42,7 +42,7 @@ pub struct SlowLink {
 
 impl SlowLink {
     /// Starts a proxy for `server` on a free loopback port.
-    pub fn to(server: String, round_trip: Duration) -> io::Result<Self> {
+    pub(super) fn to(server: String, round_trip: Duration) -> io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let link = Self { address: listener.local_addr()?, is_closed: Arc::default() };
         let is_closed = Arc::clone(&link.is_closed);
