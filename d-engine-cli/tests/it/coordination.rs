@@ -5,7 +5,9 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use crate::common::{self, Server, children_of, d_engine, eventually, free_address, is_alive, json, run, signal};
+use crate::common::{
+    self, Cluster, Server, children_of, d_engine, eventually, free_address, is_alive, json, run, signal,
+};
 
 /// Starts a command in a process group of its own, as where no terminal is.
 fn start(command: &mut Command) -> Child {
@@ -106,6 +108,32 @@ fn signals_reach_the_command_and_whatever_it_has_started() {
     signal("TERM", &[holder.id()]);
     let ran = ended(holder);
     assert_eq!((ran.code, ran.out.lines().last()), (7, Some("term")), "{ran:?}");
+}
+
+#[test]
+fn a_lock_is_held_across_kill_9_of_the_leader() {
+    let mut cluster = Cluster::with_stable_leader();
+    let directory = tempfile::tempdir().unwrap();
+    let log = directory.path().join("log");
+    let script = r#"echo "begin $0" >> "$1/log"; until [ -e "$1/go" ]; do sleep 0.01; done; echo "end $0" >> "$1/log""#;
+    let endpoints = cluster.addresses.join(",");
+    let path = directory.path().to_str().unwrap();
+    let lock = |name| {
+        start(&mut d_engine(&["lock", "--endpoints", &endpoints, "--ttl", "60", "l", "sh", "-c", script, name, path]))
+    };
+    let claims = |cluster: &Cluster| cluster.run(&["range", "lock/", "--count", "-o", "plain"]).out;
+    let holder = lock("1");
+    eventually("the first command runs", || read_to_string(&log).is_ok_and(|log| log == "begin 1\n"));
+    let waiter = lock("2");
+    eventually("the second one waits", || claims(&cluster).trim() == "2");
+
+    cluster.make_leader(1);
+    cluster.servers.remove(0).kill();
+    eventually("the new leader has both claims", || claims(&cluster).trim() == "2");
+    std::fs::write(directory.path().join("go"), "").unwrap();
+    ended(holder).ok();
+    ended(waiter).ok();
+    assert_eq!(read_to_string(log).unwrap(), "begin 1\nend 1\nbegin 2\nend 2\n");
 }
 
 #[test]

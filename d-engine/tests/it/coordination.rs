@@ -1,40 +1,37 @@
-//! Locks, elections and the registry while the Raft leader is killed: over the network with `kill -9`, and embedded
-//! with `d_engine::testing::Cluster`.
-
-#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a test")]
-
-mod common;
+//! Locks, elections and the registry while the Raft leader is killed, through clients and in process.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use common::{Cluster, Embedded, OverTheWire, soon};
 use d_engine::coordination::{CoordinationError, Elected, Instances, Leader, Lock, Observer, Registration};
+use d_engine::testing::Cluster;
 use d_engine::{ClientError, KeyValue, KvChange, Range, Watch, Watched};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// Long enough for a change of leader on a machine that does much else.
+use crate::support::{WITHIN, eventually, make_leader, stable_leader};
+
+/// For leases whose expiry or next renewal a test waits for. It outlasts a change of leader on a busy machine.
 const TTL: Duration = Duration::from_secs(8);
-/// For clients that die in a test.
-const SHORT_TTL: Duration = Duration::from_secs(1);
+/// For leases that must not expire. A test that waited for one would exceed [`WITHIN`].
+const LONG_TTL: Duration = Duration::from_secs(600);
 
 const WORKERS: u64 = 6;
 const TURNS: u64 = 8;
 
 macro_rules! on_both {
     ($($claim:ident)*) => {
-        mod over_the_wire {
+        mod through_clients {
             $(#[tokio::test(flavor = "multi_thread")]
             async fn $claim() {
-                super::$claim(super::OverTheWire::start().await).await;
+                super::$claim(super::Fixture::start(super::Route::Client).await).await;
             })*
         }
-        mod embedded {
+        mod in_process {
             $(#[tokio::test(flavor = "multi_thread")]
             async fn $claim() {
-                super::$claim(super::Embedded::start().await).await;
+                super::$claim(super::Fixture::start(super::Route::InProcess).await).await;
             })*
         }
     };
@@ -47,12 +44,53 @@ on_both! {
     the_registry_drops_the_dead_service_and_keeps_the_living_ones
 }
 
+/// Three nodes, whose first leader will be killed.
+struct Fixture {
+    nodes: Cluster,
+    route: Route,
+    doomed: u64,
+}
+
+enum Route {
+    Client,
+    InProcess,
+}
+
+impl Fixture {
+    async fn start(route: Route) -> Self {
+        let nodes = Cluster::builder(3).configure(stable_leader).start().await.unwrap();
+        let doomed = nodes.wait_for_leader().await.unwrap().id();
+        Self { nodes, route, doomed }
+    }
+
+    /// Returns a handle to the store that outlives the leader.
+    fn store(&self) -> KeyValue {
+        match self.route {
+            Route::Client => KeyValue::clone(&self.nodes.client().unwrap()),
+            Route::InProcess => KeyValue::clone(&self.nodes.node(self.doomed % 3 + 1).unwrap()),
+        }
+    }
+
+    /// Returns before another leader is elected.
+    async fn kill_leader(&self) {
+        let doomed = self.nodes.node(self.doomed).unwrap();
+        // Leadership may have moved on a busy machine.
+        if !doomed.is_leader() {
+            make_leader(&doomed, self.doomed).await;
+        }
+        self.nodes.kill(self.doomed).await.unwrap();
+    }
+}
+
+async fn soon<F: Future>(what: &str, future: F) -> F::Output {
+    timeout(WITHIN, future).await.unwrap_or_else(|_| panic!("in time: {what}"))
+}
+
 /// What a worker did under the lock.
 #[derive(Default)]
 struct Done {
     written: AtomicU64,
     unknown: AtomicU64,
-    lost: AtomicU64,
 }
 
 /// Adds one to a counter under the lock, again and again, without any other protection than the fence.
@@ -63,19 +101,14 @@ async fn work(store: KeyValue, done: Arc<Done>) {
             Err(CoordinationError::Lost { .. }) => continue,
             Err(error) => panic!("{error}"),
         };
-        let before = loop {
-            match store.get("counter").await {
-                Ok(got) => break got.value.map_or(0, |value| number(&value).0),
-                Err(error) => assert!(!matches!(error, ClientError::Rejected { .. }), "{error}"),
-            }
-        };
+        let before = eventually(|| store.get("counter")).await.value.map_or(0, |value| number(&value).0);
         match lock.put("counter", format!("{} {}", before + 1, lock.token())).await {
-            Ok(_) => done.written.fetch_add(1, Ordering::Relaxed),
-            Err(CoordinationError::Lost { .. }) => done.lost.fetch_add(1, Ordering::Relaxed),
+            Ok(_) => _ = done.written.fetch_add(1, Ordering::Relaxed),
+            Err(CoordinationError::Lost { .. }) => {}
             // Without a session, as in process, the outcome of a write whose leader died is unknown.
-            Err(CoordinationError::Store(_)) => done.unknown.fetch_add(1, Ordering::Relaxed),
+            Err(CoordinationError::Store(_)) => _ = done.unknown.fetch_add(1, Ordering::Relaxed),
             Err(error) => panic!("{error}"),
-        };
+        }
         lock.release().await.unwrap();
     }
 }
@@ -86,7 +119,7 @@ fn number(value: &[u8]) -> (u64, u64) {
     (count.parse().unwrap(), token.parse().unwrap())
 }
 
-async fn a_lock_is_held_by_one_client_at_a_time_across_the_leaders_death(mut cluster: impl Cluster) {
+async fn a_lock_is_held_by_one_client_at_a_time_across_the_leaders_death(cluster: Fixture) {
     let observer = cluster.store();
     let mut history = observer.watch(Watch::key("counter")).await.unwrap();
     let done = Arc::new(Done::default());
@@ -110,7 +143,7 @@ async fn a_lock_is_held_by_one_client_at_a_time_across_the_leaders_death(mut clu
             ended = workers.join_next(), if !workers.is_empty() => {
                 ended.unwrap().unwrap();
                 if workers.is_empty() {
-                    break number(&observer.get("counter").await.unwrap().value.unwrap());
+                    break number(&eventually(|| observer.get("counter")).await.value.unwrap());
                 }
             }
         }
@@ -142,38 +175,26 @@ async fn a_lock_is_held_by_one_client_at_a_time_across_the_leaders_death(mut clu
         (written..=written + unknown).contains(&applied),
         "{applied} applied, {written} acknowledged, {unknown} unknown"
     );
-    println!("{applied} writes under the lock, {unknown} unknown, {} refused", done.lost.load(Ordering::Relaxed));
 }
 
-async fn an_old_holders_write_is_refused_and_waiters_wait_only_for_the_one_before_them(mut cluster: impl Cluster) {
+async fn an_old_holders_write_is_refused_and_waiters_wait_only_for_the_one_before_them(cluster: Fixture) {
     let (one, two, three) = (cluster.store(), cluster.store(), cluster.store());
     let first = Lock::acquire(&one, "l", TTL).await.unwrap();
     first.put("k", "first").await.unwrap();
 
     // The one in the middle gives up while the first holds: the third must not take that for its turn.
-    let middle = tokio::spawn(async move { Lock::acquire(&two, "l", SHORT_TTL).await.map(|lock| lock.token()) });
-    let mut claims = one.watch(Watch::prefix("lock/l/")).await.unwrap();
-    while one.count(d_engine::Range::prefix("lock/l/")).await.unwrap().count < 2 {
-        soon("the second claim", claims.next()).await.unwrap();
-    }
+    let middle = tokio::spawn(async move { Lock::acquire(&two, "l", LONG_TTL).await.map(|lock| lock.token()) });
+    soon("the second claim", claims(&one, "lock/l/", 2)).await;
     let waiting = three.clone();
-    let mut third = tokio::spawn(async move { Lock::acquire(&waiting, "l", TTL).await });
-    while one.count(d_engine::Range::prefix("lock/l/")).await.unwrap().count < 3 {
-        soon("the third claim", claims.next()).await.unwrap();
-    }
+    let mut third = tokio::spawn(async move { Lock::acquire(&waiting, "l", LONG_TTL).await });
+    soon("the third claim", claims(&one, "lock/l/", 3)).await;
+    let mut queue = eventually(|| one.range(Range::prefix("lock/l/"))).await.records;
+    queue.sort_by_key(|claim| claim.create_revision);
     middle.abort();
     cluster.kill_leader().await;
-    loop {
-        let Ok(Watched::Changes { changes, .. }) = soon("the end of the claim in the middle", claims.next()).await
-        else {
-            continue;
-        };
-        if changes.iter().any(|change| matches!(change, KvChange::Delete { .. })) {
-            break;
-        }
-    }
+    soon("the end of the claim in the middle", revoked(&one, queue[1].lease)).await;
     // It looks again, finds the first one, and goes on waiting.
-    assert!(tokio::time::timeout(Duration::from_millis(500), &mut third).await.is_err(), "the lock was held");
+    assert!(timeout(Duration::from_millis(500), &mut third).await.is_err(), "the lock was held");
     assert!(!third.is_finished());
 
     // The lease of a holder that hangs would expire; here an operator revokes it.
@@ -192,8 +213,15 @@ async fn an_old_holders_write_is_refused_and_waiters_wait_only_for_the_one_befor
     assert!(matches!(refused.await, Err(CoordinationError::Lost { .. })));
     soon("news of the loss", first.lost()).await;
     assert!(!first.is_certain());
-    assert_eq!(three.get("k").await.unwrap().value.unwrap(), "third");
+    assert_eq!(eventually(|| three.get("k")).await.value.unwrap(), "third");
     third.release().await.unwrap();
+}
+
+/// Waits for this many keys below `prefix`. It reads linearizably, because a watch on a node that lags starts with earlier changes.
+async fn claims(store: &KeyValue, prefix: &'static str, count: u64) {
+    while eventually(|| store.count(Range::prefix(prefix))).await.count < count {
+        sleep(Duration::from_millis(5)).await;
+    }
 }
 
 async fn revoked(store: &KeyValue, lease: u64) {
@@ -212,26 +240,22 @@ async fn written(lock: &Lock) {
     }
 }
 
-async fn an_election_moves_on_when_the_elected_client_dies_and_not_when_the_stores_leader_does(
-    mut cluster: impl Cluster,
-) {
+async fn an_election_moves_on_when_the_elected_client_dies_and_not_when_the_stores_leader_does(cluster: Fixture) {
     let mut observer = Observer::begin(&cluster.store(), "e").await.unwrap();
     assert_eq!(observer.leader(), None);
-    let first = Elected::campaign(&cluster.store(), "e", "first", SHORT_TTL * 4).await.unwrap();
+    let first = Elected::campaign(&cluster.store(), "e", "first", TTL).await.unwrap();
     let leads = soon("the first leader", observer.changed()).await.unwrap().cloned();
     assert_eq!(leads, Some(Leader { token: first.token(), value: "first".into() }));
 
     let campaign = |value: &'static str| {
         let store = cluster.store();
-        tokio::spawn(async move { Elected::campaign(&store, "e", value, TTL).await })
+        tokio::spawn(async move { Elected::campaign(&store, "e", value, LONG_TTL).await })
     };
-    // By a linearizable read: a watch on a node that lags begins with what happened before.
     let store = cluster.store();
-    let claims = async |count| while store.count(Range::prefix("election/e/")).await.unwrap().count < count {};
     let mut second = campaign("second");
-    soon("the second's claim", claims(2)).await;
+    soon("the second's claim", claims(&store, "election/e/", 2)).await;
     let third = campaign("third");
-    soon("the third's claim", claims(3)).await;
+    soon("the third's claim", claims(&store, "election/e/", 3)).await;
     cluster.kill_leader().await;
 
     // The store's leader is dead; the application's leader stays, as the new one confirms.
@@ -249,22 +273,20 @@ async fn an_election_moves_on_when_the_elected_client_dies_and_not_when_the_stor
     assert_eq!(leads, Some(Leader { token: second.token(), value: "second".into() }));
     assert!(second.is_certain());
 
-    let resigned = Instant::now();
     second.resign().await.unwrap();
     let third = soon("the third's election", third).await.unwrap().unwrap();
-    assert!(resigned.elapsed() < TTL, "it waited for the lease although the leader had resigned");
     let leads = soon("the third leader", observer.changed()).await.unwrap().cloned();
     assert_eq!(leads, Some(Leader { token: third.token(), value: "third".into() }));
     third.resign().await.unwrap();
     assert_eq!(soon("the end", observer.changed()).await.unwrap(), None);
 }
 
-async fn the_registry_drops_the_dead_service_and_keeps_the_living_ones(mut cluster: impl Cluster) {
+async fn the_registry_drops_the_dead_service_and_keeps_the_living_ones(cluster: Fixture) {
     let mut instances = Instances::of(&cluster.store(), "s").await.unwrap();
     let mut registered = Vec::new();
-    for (name, ttl) in [("a", TTL), ("b", SHORT_TTL * 4), ("c", TTL)] {
+    for name in ["a", "b", "c"] {
         let store = cluster.store();
-        registered.push(Registration::begin(&store, "s", name, format!("at {name}"), ttl).await.unwrap());
+        registered.push(Registration::begin(&store, "s", name, format!("at {name}"), TTL).await.unwrap());
     }
     let names = |instances: &Instances| instances.list().into_iter().map(|(name, _)| name).collect::<String>();
     while names(&instances) != "abc" {
@@ -273,18 +295,19 @@ async fn the_registry_drops_the_dead_service_and_keeps_the_living_ones(mut clust
     cluster.kill_leader().await;
     // It dies without deregistering, while there is no leader.
     drop(registered.remove(1));
+    cluster.nodes.wait_for_leader().await.unwrap();
+    let outlived = Instant::now() + TTL + TTL / 4;
     soon("the end of the dead one", instances.changed()).await.unwrap();
     assert_eq!(names(&instances), "ac", "only the dead one goes");
 
     // The living ones are kept for longer than a lease lasts without them.
-    let living = Instant::now();
-    while living.elapsed() < TTL + TTL / 4 {
+    while Instant::now() < outlived {
         tokio::select! {
             changed = instances.changed() => {
                 changed.unwrap();
                 assert_eq!(names(&instances), "ac", "a living one went");
             }
-            () = sleep(TTL / 4) => {}
+            () = sleep_until(outlived) => {}
         }
     }
     assert_eq!(instances.list(), [("a".to_owned(), "at a".into()), ("c".to_owned(), "at c".into())]);

@@ -17,6 +17,7 @@ mod calls_together;
 mod checkpoints;
 mod committed;
 mod consistency_checks;
+mod coordination;
 mod credentials;
 mod custom_commands;
 mod cut_off;
