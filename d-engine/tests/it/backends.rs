@@ -10,7 +10,9 @@ use d_engine::file::{FileKvStore, FileStorageEngine};
 use d_engine::mem::MemKvStore;
 use d_engine::recovery::SalvageOptions;
 use d_engine::sled::{SledKvStore, SledStorageEngine};
-use d_engine::{KvStateMachine, KvStore, Node, NodeConfig, SnapshotContent, StorageEngine, Survivor};
+use d_engine::storage::BackendOptions;
+use d_engine::{Backend as _, KvStateMachine, KvStore, Node, NodeConfig, SnapshotContent, StorageEngine, Survivor};
+use d_engine_redb::{Redb, RedbKvStore};
 use d_engine_test_suite::snapshot_matrix;
 
 use crate::support;
@@ -51,12 +53,21 @@ fn file_data(dir: &Path) -> FileKvStore {
     FileKvStore::open(dir).unwrap()
 }
 
+fn redb_data(dir: &Path) -> RedbKvStore {
+    Redb::open_data(dir, &BackendOptions::default()).unwrap()
+}
+
 fn sled_log(dir: &Path) -> SledStorageEngine {
     SledStorageEngine::open(dir).unwrap()
 }
 
 fn sled_data(dir: &Path) -> SledKvStore {
     SledKvStore::open(dir).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn file_log_and_redb_data() {
+    writes_survive(file_log, redb_data).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -127,6 +138,11 @@ async fn a_file_directory_is_salvaged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_redb_directory_is_salvaged() {
+    salvage_takes_what_is_left(Engine::register::<Redb>()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_sled_directory_is_salvaged() {
     salvage_takes_what_is_left(Engine::Sled).await;
 }
@@ -136,11 +152,13 @@ fn a_snapshot_of_any_storage_is_a_snapshot_of_all() {
     let dir = tempfile::tempdir().unwrap();
     let (file, sled) = (file_data(&dir.path().join("file")), sled_data(&dir.path().join("sled")));
     let mem = MemKvStore::new();
+    let redb = redb_data(&dir.path().join("redb"));
     #[cfg(feature = "rocksdb")]
     let rocksdb = rocksdb::rocksdb_data(&dir.path().join("rocksdb"));
     let stores: &[(&str, &dyn KvStore)] = &[
         ("file", &file),
         ("mem", &mem),
+        ("redb", &redb),
         #[cfg(feature = "rocksdb")]
         ("rocksdb", &rocksdb),
         ("sled", &sled),

@@ -10,10 +10,12 @@ use d_engine::command::{
 use d_engine::file::FileKvStore;
 use d_engine::mem::MemKvStore;
 use d_engine::sled::SledKvStore;
+use d_engine::storage::BackendOptions;
 use d_engine::{
-    Entry, EntryKind, KvAnswer, KvCommand, KvOutcome, KvQuery, KvStateMachine, Membership, SnapshotMetadata,
-    StateMachine,
+    Backend as _, Entry, EntryKind, KvAnswer, KvCommand, KvOutcome, KvQuery, KvStateMachine, Membership,
+    SnapshotMetadata, StateMachine,
 };
+use d_engine_redb::Redb;
 use tempfile::TempDir;
 
 /// Numbers that are the same for the same seed.
@@ -100,6 +102,7 @@ fn open(kind: &str, dir: &Path) -> KvStateMachine {
     match kind {
         "mem" => KvStateMachine::new(MemKvStore::new()),
         "file" => KvStateMachine::new(FileKvStore::open(dir).unwrap()),
+        "redb" => KvStateMachine::new(Redb::open_data(&dir, &BackendOptions::default()).unwrap()),
         _ => KvStateMachine::new(SledKvStore::open(dir).unwrap()).map(KvStateMachine::with_history_by_revision),
     }
     .unwrap()
@@ -119,7 +122,7 @@ async fn snapshot(machine: &KvStateMachine, dir: &Path) -> SnapshotMetadata {
     SnapshotMetadata::new(machine.last_applied(), Membership::default(), checksum, size)
 }
 
-const KINDS: [&str; 3] = ["mem", "file", "sled"];
+const KINDS: [&str; 4] = ["mem", "file", "redb", "sled"];
 
 async fn agree(seed: u64) {
     let dir = TempDir::new().unwrap();
@@ -151,7 +154,7 @@ async fn agree(seed: u64) {
     }
     assert!(made.iter().all(|metadata| *metadata == made[0]), "seed {seed}: {made:?}");
     let others = TempDir::new().unwrap();
-    for (from, to) in [("mem", "file"), ("file", "sled"), ("sled", "mem")] {
+    for (from, to) in [("mem", "file"), ("file", "redb"), ("redb", "sled"), ("sled", "mem")] {
         let machine = open(to, others.path());
         let file = dir.path().join(format!("snapshot of {from}")).join("snapshot.bin");
         machine.apply_snapshot_from_file(&made[0], file).await.unwrap();
