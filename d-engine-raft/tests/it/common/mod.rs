@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_core::{EntryKind, LogId};
-use d_engine_raft::{Answer, Boot, Command, Config, Driver, Event, Input, Rejection, Restored, Role, SnapshotTask};
+use d_engine_raft::{Answer, Boot, Command, Config, Driver, Event, Input, Restored, Role, SnapshotTask};
 
 pub(crate) struct Cluster {
     pub(crate) now: Duration,
@@ -14,15 +14,11 @@ pub(crate) struct Cluster {
     pub(crate) down: Vec<u64>,
     pub(crate) queue: VecDeque<(u64, Input)>,
     pub(crate) applied: BTreeMap<u64, Vec<(u64, Bytes)>>,
-    pub(crate) accepted: Vec<(u64, LogId)>,
-    pub(crate) ready: Vec<(u64, u64)>,
-    pub(crate) rejected: Vec<(u64, Rejection)>,
     /// The newest snapshot of each node, and the transfers in progress.
     pub(crate) snapshots: BTreeMap<u64, LogId>,
     sending: BTreeMap<u64, (u64, u64)>,
     /// Membership changes and transfers that have completed.
     pub(crate) done: Vec<u64>,
-    pub(crate) lost: Vec<u64>,
 }
 
 impl Cluster {
@@ -60,13 +56,9 @@ impl Cluster {
             down: Vec::new(),
             queue: VecDeque::new(),
             applied: BTreeMap::new(),
-            accepted: Vec::new(),
-            ready: Vec::new(),
-            rejected: Vec::new(),
             snapshots: BTreeMap::new(),
             sending: BTreeMap::new(),
             done: Vec::new(),
-            lost: Vec::new(),
         }
     }
 
@@ -80,9 +72,7 @@ impl Cluster {
                 log.extend(commands.map(|entry| (entry.index, entry.data.clone())));
                 self.queue.push_back((node, Input::Applied { index: last }));
             }
-            Command::Answer(Answer::Accepted { id, at }) => self.accepted.push((id, at)),
-            Command::Answer(Answer::ReadReady { id, index }) => self.ready.push((id, index)),
-            Command::Answer(Answer::Rejected { id, why }) => self.rejected.push((id, why)),
+            Command::Answer(Answer::Accepted { .. }) => {}
             Command::Snapshot(SnapshotTask::Send { to, session, term }) => {
                 let status = self.nodes[&node].status(self.now);
                 let (last_included, membership) = (self.snapshots[&node], status.membership);
@@ -102,7 +92,6 @@ impl Cluster {
             Command::Answer(Answer::Changed { id, .. }) | Command::Answer(Answer::Transferred { id }) => {
                 self.done.push(id)
             }
-            Command::Answer(Answer::Lost { id }) => self.lost.push(id),
             other => panic!("unexpected {other:?}"),
         }
     }
