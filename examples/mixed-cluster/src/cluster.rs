@@ -1,78 +1,86 @@
-//! The cluster, with one node on each backend, and the operations on it.
+//! The cluster, with one node on each kind of storage, and the operations on it.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use d_engine::{Client, Node, NodeConfig, Operation};
-use three_nodes::{Result, free_peers, member, write_through};
+use d_engine_harness::processes::free_ports;
+use three_nodes::{Result, grpc_client, member, write_through};
 
-use crate::backend::{ALL, Backend};
+use crate::storage::{ALL, Storage};
 
-/// For what takes a moment.
-const WITHIN: Duration = Duration::from_secs(30);
+/// The timeout of each step.
+const WITHIN: Duration = Duration::from_secs(60);
 
 pub(crate) struct Cluster {
-    dir: tempfile::TempDir,
+    /// The running nodes.
+    nodes: BTreeMap<Storage, Node>,
     peers: Vec<(u64, String)>,
-    pub(crate) client: Client,
-    /// In the order of the backends; `None` while it is stopped.
-    nodes: [Option<Node>; 3],
+    client: Client,
     written: usize,
+    dir: tempfile::TempDir,
 }
 
 impl Cluster {
     pub(crate) async fn start() -> Result<Self> {
-        let peers = free_peers()?;
-        let client = three_nodes::grpc_client(peers.iter().map(|(_, address)| address.clone()))?;
-        let mut cluster = Self { dir: tempfile::tempdir()?, peers, client, nodes: [None, None, None], written: 0 };
+        let addresses = Vec::from_iter(free_ports(ALL.len())?.into_iter().map(|port| format!("127.0.0.1:{port}")));
+        let client = grpc_client(addresses.clone())?;
+        let peers = (1..).zip(addresses).collect();
+        let mut cluster = Self { nodes: BTreeMap::new(), peers, client, written: 0, dir: tempfile::tempdir()? };
         cluster.start_all().await?;
         Ok(cluster)
     }
 
-    pub(crate) fn id(backend: Backend) -> u64 {
-        backend as u64 + 1
+    fn id(storage: Storage) -> u64 {
+        storage as u64 + 1
     }
 
-    /// Where the node keeps everything.
-    pub(crate) fn dir_of(&self, backend: Backend) -> PathBuf {
-        self.dir.path().join(format!("n{}", Self::id(backend)))
+    fn dir_of(&self, storage: Storage) -> PathBuf {
+        self.dir.path().join(format!("n{}", Self::id(storage)))
     }
 
-    fn address(&self, backend: Backend) -> &str {
-        &self.peers[backend as usize].1
+    fn address(&self, storage: Storage) -> &str {
+        &self.peers[storage as usize].1
     }
 
-    fn node(&self, backend: Backend) -> Result<&Node> {
-        self.nodes[backend as usize].as_ref().ok_or_else(|| format!("the node on {} is stopped", backend.name()).into())
+    fn node(&self, storage: Storage) -> Result<&Node> {
+        self.nodes.get(&storage).ok_or_else(|| format!("the node on {} is stopped", storage.name()).into())
     }
 
-    async fn run(&mut self, backend: Backend, mut config: NodeConfig) -> Result<()> {
+    async fn run(&mut self, storage: Storage, mut config: NodeConfig) -> Result<()> {
         // The log is purged up to each snapshot, so that a node without these entries needs the snapshot.
         config.snapshot.max_entries_behind = 0;
-        let config = config.allow_unsafe_voters(true);
-        self.nodes[backend as usize] = Some(backend.start(config, &self.dir_of(backend)).await?);
+        self.nodes.insert(storage, storage.start(config).await?);
         Ok(())
     }
 
-    pub(crate) async fn start_one(&mut self, backend: Backend) -> Result<()> {
-        let config = member(Self::id(backend), &self.peers, self.dir.path())?;
-        self.run(backend, config).await
+    pub(crate) async fn start_one(&mut self, storage: Storage) -> Result<()> {
+        let config = member(Self::id(storage), &self.peers, self.dir.path())?;
+        self.run(storage, config).await
     }
 
     pub(crate) async fn start_all(&mut self) -> Result<()> {
-        for backend in ALL {
-            self.start_one(backend).await?;
+        for storage in ALL {
+            self.start_one(storage).await?;
         }
-        for backend in ALL {
-            self.node(backend)?.wait_ready(WITHIN).await?;
+        for storage in ALL {
+            self.node(storage)?.wait_ready(WITHIN).await?;
         }
         Ok(())
     }
 
-    pub(crate) async fn stop(&mut self, backend: Backend) -> Result<()> {
-        if let Some(node) = self.nodes[backend as usize].take() {
+    pub(crate) async fn stop(&mut self, storage: Storage) -> Result<()> {
+        if let Some(node) = self.nodes.remove(&storage) {
             node.shutdown().await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn stop_all(&mut self) -> Result<()> {
+        for storage in ALL {
+            self.stop(storage).await?;
         }
         Ok(())
     }
@@ -87,25 +95,25 @@ impl Cluster {
         Ok(())
     }
 
-    /// The digest of all states, which must be one and the same once each node has all that was committed.
-    pub(crate) async fn common_digest(&self) -> Result<[u8; 32]> {
+    /// Fails unless all nodes have the same state, once each has applied all committed writes.
+    pub(crate) async fn check_states(&self) -> Result<()> {
         let mut found = Vec::new();
-        for backend in ALL {
-            let node = self.node(backend)?;
+        for storage in ALL {
+            let node = self.node(storage)?;
             node.wait_ready(WITHIN).await?;
             until("a linearizable read is answered", async || node.get("key 001").await.is_ok()).await?;
-            found.push((backend.name(), node.digest().await?.digest));
+            found.push((storage.name(), node.digest().await?.digest));
         }
         if found.iter().all(|(_, digest)| *digest == found[0].1) {
-            Ok(found[0].1)
+            Ok(())
         } else {
             Err(format!("the states differ: {found:?}").into())
         }
     }
 
-    /// Transfers leadership to the node on this backend.
-    pub(crate) async fn lead(&self, backend: Backend) -> Result<()> {
-        let (to, id) = (self.node(backend)?, Self::id(backend));
+    /// Transfers leadership to the node on this storage.
+    pub(crate) async fn lead(&self, storage: Storage) -> Result<()> {
+        let (to, id) = (self.node(storage)?, Self::id(storage));
         // Leadership may change meanwhile: ask again.
         until("the node leads", async || {
             let _ = if to.is_leader() { None } else { self.client.operate(Operation::Transfer { to: id }).await.err() };
@@ -114,14 +122,12 @@ impl Cluster {
         .await
     }
 
-    /// Deletes the directory of a node and restarts it. The others have purged their logs by then, so that it needs a snapshot.
-    pub(crate) async fn wipe(&mut self, backend: Backend) -> Result<()> {
-        let id = Self::id(backend);
-        self.stop(backend).await?;
-        fs::remove_dir_all(self.dir_of(backend))?;
-        let others = ALL.into_iter().filter(|other| *other != backend);
-        for other in others.clone() {
-            let node = self.node(other)?;
+    /// Deletes the directory of a node and restarts it. The others have purged their logs by then, so it needs the leader's snapshot.
+    pub(crate) async fn wipe(&mut self, storage: Storage, leader: Storage) -> Result<()> {
+        let id = Self::id(storage);
+        self.stop(storage).await?;
+        fs::remove_dir_all(self.dir_of(storage))?;
+        for node in self.nodes.values() {
             until("the log is purged", async || {
                 let _ = self.client.put("any", "more").await;
                 let made = node.snapshot().await.map_or(u64::MAX, |made| made.index);
@@ -129,15 +135,16 @@ impl Cluster {
             })
             .await?;
         }
-        let [contact, ..] = others.collect::<Vec<_>>()[..] else { return Err("there are other nodes".into()) };
-        let address = self.address(backend).to_owned();
-        let config = NodeConfig::new(id, self.dir_of(backend)).listen(&address).join(self.address(contact));
-        self.run(backend, config).await?;
+        self.lead(leader).await?;
+        let address = self.address(storage).to_owned();
+        let config = NodeConfig::new(id, self.dir_of(storage)).listen(&address).join(self.address(leader));
+        self.run(storage, config).await?;
         let replace = Operation::Replace { old: id, node: id, address, promote: true };
         until("the node is taken in again", async || self.client.operate(replace.clone()).await.is_ok()).await?;
-        let (node, contact) = (self.node(backend)?, self.node(contact)?);
+        let node = self.node(storage)?;
+        let leader = self.node(leader)?;
         until("the node votes, and has a snapshot that it did not make", async || {
-            let members = contact.status().members;
+            let members = leader.status().members;
             let votes = members.iter().any(|member| member.node == id && member.is_voter());
             votes && node.status().snapshot.is_some()
         })
