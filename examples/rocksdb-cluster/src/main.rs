@@ -1,13 +1,12 @@
-//! Three nodes over gRPC on RocksDB: with the document store, with the counters of `sled-cluster`, and with the built-in key-value
-//! store. With arguments, this is the `d-engine` command line for the document store.
+//! Three nodes over gRPC on RocksDB: first with the document store, and then with the built-in key-value store. With arguments, this
+//! is the `d-engine` command line for the document store.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "an example says what it does")]
 
 mod demo;
 
 use std::process::ExitCode;
 
-use counters::Counters;
-use d_engine_rocksdb::{RocksDb, RocksKvStore};
+use d_engine_rocksdb::RocksDb;
 use documents::Documents;
 
 fn main() -> ExitCode {
@@ -20,7 +19,5 @@ fn main() -> ExitCode {
 #[tokio::main]
 async fn demos() -> three_nodes::Result<()> {
     demo::run().await?;
-    // RocksDB recovers a prefix of its writes after a crash, so the state machine resumes where it was.
-    counters::cluster::run(|dir| Counters::new(RocksKvStore::open(dir)?)).await?;
     three_nodes::one_stops_and_catches_up::<RocksDb>().await
 }
