@@ -17,8 +17,8 @@ use crate::{cargo_command, clients, dist, etcd, installed, interop, libclang, ma
 macro_rules! tools {
     () => {
         " --locked -p unify-features -p cluster-bench -p gate -p d-engine-chaos -p d-engine-guides -p fuzz-targets \
-         -p custom-state-machine -p grow-one-to-three -p quick-start -p recipes -p sled-cluster -p three-nodes \
-         -p three-nodes-embedded -p three-nodes-standalone -p bank -p job-queue -p shared-port -p grpc-tunnel "
+         -p custom-state-machine -p quick-start -p recipes -p sled-cluster -p three-nodes -p three-nodes-standalone \
+         -p job-queue -p shared-port -p grpc-tunnel "
     };
 }
 
@@ -187,11 +187,8 @@ pub(super) const STEPS: &[Step] = &[
         Programs(&[
             "quick-start",
             "job-queue",
-            "bank",
             "custom-state-machine",
             "custom-storage-engine",
-            "three-nodes-embedded",
-            "grow-one-to-three",
             "recipes",
             "shared-port",
             "grpc-tunnel",
@@ -201,6 +198,17 @@ pub(super) const STEPS: &[Step] = &[
             "three-nodes-standalone --check --engine sled",
         ]),
     ),
+    // Without `unify-features`, which would enable networking.
+    step(
+        Everyday,
+        "embedded-build",
+        "the README's program builds with only the feature `embedded`",
+        Cargo("build --locked -p quick-start"),
+    ),
+    Step {
+        needs: &["embedded-build"],
+        ..step(Everyday, "embedded", "the README's program runs without networking", Programs(&["quick-start"]))
+    },
     built(
         Everyday,
         "demo",
@@ -377,7 +385,13 @@ pub(super) const STEPS: &[Step] = &[
         .with(MACOS),
     step(Windows, "windows", "the README's programs, the laws and a cluster under Wine", Xtask("windows")).with(WINE),
     step(Msrv, "msrv", "the product type-checks with its minimum Rust version", Xtask("msrv")).with(OLD_RUST),
-    step(Timed, "timed", "tests that assert a speed", Tests(concat!("--locked --tests", timed!()))),
+    step(
+        Timed,
+        "timed",
+        "tests that assert a speed",
+        // The limits assume that a test program is optimised like the crate that it tests.
+        Tests(concat!("--locked --config=profile.dev.package.unoptimised-tests.opt-level=1 --tests", timed!())),
+    ),
     step(
         Timed,
         "timed-sled",
@@ -408,6 +422,24 @@ pub(super) const STEPS: &[Step] = &[
         "the same in the programs of the released versions",
         Tests(concat!("--locked -p unify-features -p d-engine-released --tests", timed!())),
     ),
+    built(
+        Timed,
+        "benchmarks",
+        "the cluster benchmarks without a published figure run at a small size",
+        Programs(&[
+            "cluster-bench embedded --dir=. --keys=1000 --clients=10 --seconds=0.2 --rounds=1",
+            "cluster-bench grpc --dir=. --keys=1000 --clients=10 --seconds=0.2 --rounds=1",
+            "cluster-bench growth --dir=. --only=requests --keys=1000",
+            "cluster-bench large --dir=. --data-mib=8 --seconds=0.2",
+            "cluster-bench restart --dir=. --keys=2000 --engines=file,redb,sled",
+        ]),
+    ),
+    step(
+        Timed,
+        "criterion",
+        "each case of the criterion benchmarks runs once, at a small size",
+        Cargo("test --locked --config=env.D_ENGINE_BENCH_KEYS='1000' -p unify-features -p storage-bench --bench=*"),
+    ),
     step(
         Timed,
         "peers",
@@ -424,7 +456,11 @@ pub(super) const STEPS: &[Step] = &[
         Backup,
         "backup-binary",
         "the binary with continuous backup; the programs and backups of the released versions",
-        Tests(concat!(backup!(), released_backup!(), "--test=backup --test=v0_3_1_backup --test=v0_3_2_backup --test=v0_3_3_backup --test=v0_3_4_backup")),
+        Tests(concat!(
+            backup!(),
+            released_backup!(),
+            "--test=backup --test=v0_3_1_backup --test=v0_3_2_backup --test=v0_3_3_backup --test=v0_3_4_backup"
+        )),
     ),
     step(
         Backup,
@@ -490,18 +526,21 @@ pub(super) const STEPS: &[Step] = &[
             "postgres-accidents",
             "reading copies and pruning stores harms no member on PostgreSQL",
             // Programs run in `target/verify/run`.
-            Programs(&[
-                "examples/with_postgres ../../debug/chaos --json --program=../../debug/postgres-cluster \
+            Programs(&["examples/with_postgres ../../debug/chaos --json --program=../../debug/postgres-cluster \
                  --accidents=housekeeping@leader,housekeeping@leader+emptied@follower,\
-                 housekeeping@leader+missing-volume@follower",
-            ]),
+                 housekeeping@leader+missing-volume@follower"]),
         )
     }
     .with(POSTGRES),
     step(Postgres, "postgres-mutants", "the laws catch each mistake made in the example", Xtask("postgres-mutants"))
         .with(POSTGRES),
-    step(Postgres, "adaptors", "a third crate uses two adaptors from git and from packages", Xtask("package --adaptors"))
-        .with(POSTGRES),
+    step(
+        Postgres,
+        "adaptors",
+        "a third crate uses two adaptors from git and from packages",
+        Xtask("package --adaptors"),
+    )
+    .with(POSTGRES),
     step(Bucket, "bucket-format", "the object store example is formatted", Cargo(concat!("fmt", bucket!(), "--check")))
         .with(RUSTFMT),
     step(
@@ -518,8 +557,13 @@ pub(super) const STEPS: &[Step] = &[
         Tests(concat!(bucket!(), "--locked --release")),
     )
     .with(SEAWEEDFS),
-    step(Bucket, "timed-bucket", "the timed laws on SeaweedFS", Tests(concat!(bucket!(), "--locked --release", timed!())))
-        .with(SEAWEEDFS),
+    step(
+        Bucket,
+        "timed-bucket",
+        "the timed laws on SeaweedFS",
+        Tests(concat!(bucket!(), "--locked --release", timed!())),
+    )
+    .with(SEAWEEDFS),
     // These steps come last, because they replace the binary with one that includes RocksDB.
     step(
         Rocksdb,
@@ -535,7 +579,7 @@ pub(super) const STEPS: &[Step] = &[
         Cargo(concat!(
             "clippy",
             rocksdb!(),
-            "-p storage-bench -p cluster-bench --features=storage-bench/rocksdb,cluster-bench/rocksdb --all-targets -- -D warnings"
+            "-p storage-bench --features=storage-bench/rocksdb --all-targets -- -D warnings"
         )),
     )
     .with(CLIPPY),
@@ -549,7 +593,10 @@ pub(super) const STEPS: &[Step] = &[
         Rocksdb,
         "rocksdb-nodes",
         "whole nodes and the binary on RocksDB",
-        Tests(concat!(rocksdb!(), "--test=it -- backends:: checkpoints:: config:: engines:: full_disks:: log:: missing_parts:: released_data:: reopening:: volumes::")),
+        Tests(concat!(
+            rocksdb!(),
+            "--test=it -- backends:: checkpoints:: config:: engines:: full_disks:: log:: missing_parts:: released_data:: reopening:: volumes::"
+        )),
     ),
     on_rocksdb(
         Rocksdb,
@@ -619,19 +666,13 @@ pub(super) const STEPS: &[Step] = &[
         Soak,
         "shortages",
         "deleting and compacting ends 20 of 20 shortages of disk space on each backend",
-        Tests(concat!(
-            rocksdb!(),
-            seed_of_round!(), "--config=env.SHORTAGES='all' --test=it -- shortage_recovery::"
-        )),
+        Tests(concat!(rocksdb!(), seed_of_round!(), "--config=env.SHORTAGES='all' --test=it -- shortage_recovery::")),
     ),
     on_rocksdb(
         Soak,
         "missing-parts",
         "no subset of a data directory's stores and markers goes missing unnoticed, on any backend",
-        Tests(concat!(
-            rocksdb!(),
-            seed_of_round!(), "--config=env.MISSING_PARTS='all' --test=it -- missing_parts::"
-        )),
+        Tests(concat!(rocksdb!(), seed_of_round!(), "--config=env.MISSING_PARTS='all' --test=it -- missing_parts::")),
     ),
     on_rocksdb(
         Soak,
