@@ -73,6 +73,29 @@ const DEV: &[(&str, &[&str])] = &[
 const OUTSIDE: &[(&str, &[&str])] = &[("tonic", GRPC), ("tonic-prost", GRPC), ("prost", GRPC), ("bincode", &[])];
 const GRPC: &[&str] = &["d-engine-net", "d-engine-etcd"];
 
+/// All crates of others that the core and its types use outside their tests. Every adaptor compiles them.
+const PINNED: &[(&str, &[&str])] = &[
+    ("d-engine-core", &["async-trait", "bytes"]),
+    ("d-engine-types", &["bytes", "crc32fast", "lz4_flex", "ring", "rustix", "sha2", "subtle", "thiserror"]),
+];
+
+/// The only implementations of the core's traits in the core.
+const CORE_IMPLEMENTATIONS: &[&str] = &[
+    // The adapter from a `KvStore` to a log.
+    "StorageEngine for KvStorageEngine",
+    "LogStore for MapLog",
+    "MetaStore for MapLog",
+    // The adapter from an `InMemoryState` to a state machine.
+    "StateMachine for InMemory",
+    "SnapshotView for Saved",
+    // A macro, which adaptors expand.
+    "LogStore for $name",
+    "MetaStore for $name",
+    // Trivial values for methods to return.
+    "DigestView for StateDigest",
+    "Scrubber for ()",
+];
+
 /// Crates whose folders import each other in one direction only.
 const LAYERED: &[&str] = &["d-engine-net", "d-engine", "d-engine-etcd"];
 
@@ -171,6 +194,7 @@ fn allows(table: &[(&str, &[&str])], from: &str, to: &str) -> bool {
 
 fn allowed_outside(from: &str, to: &str) -> bool {
     OUTSIDE.iter().all(|(name, users)| *name != to || users.contains(&from))
+        && PINNED.iter().all(|(name, allowed)| *name != from || allowed.contains(&to))
 }
 
 fn inner_breach(member: &Member, edge: &Edge) -> Option<String> {
@@ -239,6 +263,32 @@ fn members() -> Vec<Member> {
 fn crates_depend_only_in_the_allowed_directions() {
     let breaches = breaches(&members());
     assert!(breaches.is_empty(), "{}", breaches.join("\n"));
+}
+
+#[test]
+fn the_core_implements_its_traits_only_in_its_two_adapters() {
+    let found = implementations_of_own_traits(&sources(&root().join("d-engine-core/src")));
+    let allowed = BTreeSet::from_iter(CORE_IMPLEMENTATIONS.iter().map(ToString::to_string));
+    assert_eq!(found, allowed, "a backend or a state machine belongs in a crate of its own");
+}
+
+/// Returns the text of all files below `dir`.
+fn sources(dir: &Path) -> String {
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    paths.map(|path| if path.is_dir() { sources(&path) } else { fs::read_to_string(path).unwrap() }).collect()
+}
+
+/// Returns `Trait for Type` for each implementation of a trait that `code` defines, without paths and type parameters.
+fn implementations_of_own_traits(code: &str) -> BTreeSet<String> {
+    fn name(word: &str) -> &str {
+        let path = word.split('<').next().unwrap();
+        path.rsplit("::").next().unwrap().trim_end_matches(':')
+    }
+    let lines = code.lines().map(|line| line.split("//").next().unwrap());
+    let words = Vec::from_iter(lines.flat_map(str::split_whitespace).map(name));
+    let traits = BTreeSet::from_iter(words.windows(2).filter(|pair| pair[0] == "trait").map(|pair| pair[1]));
+    let found = words.windows(3).filter(|words| traits.contains(words[0]) && words[1] == "for");
+    found.map(|words| words.join(" ")).collect()
 }
 
 #[test]
@@ -313,6 +363,7 @@ fn the_documents_name_files_that_exist() {
         "ARCHITECTURE.md",
         "CONTRIBUTING.md",
         "d-engine-raft/DESIGN.md",
+        "docs/benchmarks.md",
         "docs/operations.md",
         "docs/performance.md",
         "tests/README.md",
@@ -375,7 +426,10 @@ fn only_the_tests_of_raft_ask_for_the_feature_that_breaks_rules() {
         let named = features.values().any(|list| list.as_array().is_some_and(|list| list.iter().any(passes)));
         askers.extend(named.then(|| format!("{} in its features", member.name)));
     }
-    assert_eq!(askers, ["d-engine-raft in dev-dependencies", "unify-features in dev-dependencies"]);
+    assert_eq!(
+        askers,
+        ["d-engine-raft", "unoptimised-tests", "unify-features"].map(|name| format!("{name} in dev-dependencies"))
+    );
 }
 
 /// Returns the output of `cargo tree` in the workspace.
@@ -470,8 +524,20 @@ fn forbidden_edges_are_found() {
 #[test]
 fn forbidden_crates_of_others_are_found() {
     assert_breach(member("d-engine", "[dependencies]\ntonic = \"0.14\""), "d-engine must not depend on tonic");
+    assert_breach(member("d-engine-core", "[dependencies]\ntokio = \"1\""), "d-engine-core must not depend on tokio");
+    assert_breach(member("d-engine-types", "[dependencies]\nserde = \"1\""), "d-engine-types must not depend on serde");
     assert_breach(member("xtask", "[dependencies]\nbincode = \"1\""), "xtask uses bincode");
     assert_breach(member("xtask", "[dev-dependencies]\nbincode = \"1\""), "xtask uses bincode");
+}
+
+#[test]
+fn implementations_are_found_behind_paths_and_line_breaks_but_not_in_comments() {
+    let code = "pub trait KvStore: Send {}
+        /// impl KvStore for Documented {}
+        impl Default for Map {}
+        impl<S: KvStore> crate::KvStore
+            for std::sync::Arc<S> {}";
+    assert_eq!(Vec::from_iter(implementations_of_own_traits(code)), ["KvStore for Arc"]);
 }
 
 #[test]
