@@ -9,7 +9,7 @@ use super::Page;
 const BOOK: &str = "docs/book.toml";
 const SUMMARY: &str = "SUMMARY.md";
 
-/// Every link of a page, and of the documents at the root, that leads nowhere, and every page that the summary leaves out.
+/// Every link of a page, a README or a document at the root that leads nowhere, and every page that the summary leaves out.
 pub(super) fn wrong(root: &Path, pages: &[Page]) -> Vec<String> {
     let mut wrong = Vec::new();
     let summary = pages.iter().find(|page| page.name == SUMMARY).map_or("", |page| &page.text);
@@ -20,11 +20,22 @@ pub(super) fn wrong(root: &Path, pages: &[Page]) -> Vec<String> {
         }
         check(root, &format!("docs/{}", page.name), &page.text, &mut wrong);
     }
-    for name in ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md", "tests/README.md"] {
-        check(root, name, &fs::read_to_string(root.join(name)).unwrap_or_default(), &mut wrong);
+    let at_root = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md"].map(str::to_owned);
+    for name in at_root.into_iter().chain(readmes(root)) {
+        check(root, &name, &fs::read_to_string(root.join(&name)).unwrap_or_default(), &mut wrong);
     }
     check(root, BOOK, &redirects(&fs::read_to_string(root.join(BOOK)).unwrap_or_default()), &mut wrong);
     wrong
+}
+
+/// The READMEs of the crates, the examples, the templates and the tests.
+fn readmes(root: &Path) -> BTreeSet<String> {
+    let below = |parent: &'static str| {
+        let entries = fs::read_dir(root.join(parent)).into_iter().flatten().flatten();
+        entries.map(move |entry| format!("{parent}{}/README.md", entry.file_name().display()))
+    };
+    let names = ["", "examples/", "templates/", "tests/"].into_iter().flat_map(below);
+    names.filter(|name| root.join(name).is_file()).collect()
 }
 
 /// The targets of the redirects in the book's configuration, as links to pages.
@@ -107,9 +118,12 @@ mod tests {
             page("two.md", "# Two\n[a](https://example.com) [b](../docs/one.md)"),
         ];
         page("book.toml", "\"/a.html\" = \"two.html#two\"\n\"/b.html\" = \"gone.html\"");
+        fs::create_dir_all(root.join("examples/one")).unwrap();
+        fs::write(root.join("examples/one/README.md"), "[a](../../docs/two.md#moved)").unwrap();
         let wrong = wrong(&root, &pages);
         fs::remove_dir_all(&root).unwrap();
-        let expected = ["no heading there", "three.md, which does not exist", "does not list two.md", "gone.md"];
+        let expected =
+            ["no heading there", "three.md, which does not exist", "does not list two.md", "#moved", "gone.md"];
         assert_eq!(wrong.len(), expected.len(), "{wrong:?}");
         assert!(expected.iter().zip(&wrong).all(|(part, line)| line.contains(part)), "{wrong:?}");
     }
