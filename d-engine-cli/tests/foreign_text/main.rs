@@ -14,7 +14,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
-use common::{Program, Ran, eventually, free_address};
+use common::{NEW_CLUSTER, Program, Ran, eventually, free_address};
 
 /// Must appear nowhere.
 const SECRET: &str = "SECRET_MARKER";
@@ -58,8 +58,11 @@ fn no_marker_escapes(source: &str) {
     fs::write(site.dir.path().join("fault"), source).unwrap();
     site.check_pages();
     for request in ["get k", "put k v", "get k"] {
-        assert_lacks(&text(site.client(&format!("{request} --token-file user --timeout 1"))), &[SECRET, PANIC]);
-        assert_lacks(&text(site.client(&format!("{request} --timeout 1"))), &[SECRET, PANIC]);
+        let check = |line: String| assert_lacks(&text(site.client(&line)), &[SECRET, PANIC]);
+        std::thread::scope(|scope| {
+            scope.spawn(|| check(format!("{request} --token-file user --timeout 1")));
+            check(format!("{request} --timeout 1"));
+        });
     }
     eventually("an admin sees the cause", || {
         site.client("put k v --token-file user --timeout 1");
@@ -109,7 +112,7 @@ impl Site {
         let [node, http, etcd] = &self.ports;
         Program::start(self.command(&format!(
             "serve --exit-with-parent --log d_engine=debug --engine talkative --data data --listen {node} --etcd-listen {etcd} \
-             --set http.listen={http} --set repair.scrub_interval_ms=1000"
+             --set http.listen={http} --set repair.scrub_interval_ms=1000 {NEW_CLUSTER}"
         )))
     }
 

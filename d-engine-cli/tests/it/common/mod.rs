@@ -6,6 +6,7 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::sync::{Condvar, Mutex};
 use std::time::{Duration, Instant};
 
 use d_engine_harness::processes::{Lifetime, Process};
@@ -25,6 +26,7 @@ pub const STABLE_LEADER: &[&str] =
 pub fn d_engine(arguments: &[&str]) -> Command {
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| std::thread::spawn(let_children_receive_sigint).join().unwrap());
+    TURN.with(|_| ());
     let mut command = Command::new(env!("CARGO_BIN_EXE_d-engine"));
     command
         .args(arguments)
@@ -33,6 +35,30 @@ pub fn d_engine(arguments: &[&str]) -> Command {
         .env_remove("D_ENGINE_TOKEN")
         .env_remove("RUST_LOG");
     command
+}
+
+/// Ten tests that start processes keep two cores busy. More would only make each of them miss its timeouts.
+static FREE_TURNS: (Mutex<u32>, Condvar) = (Mutex::new(10), Condvar::new());
+
+thread_local! {
+    /// Only a test's own thread, which has the test's name, takes a turn. It keeps that until the test ends.
+    static TURN: Option<Turn> = std::thread::current().name().filter(|name| name.contains("::")).map(|_| Turn::wait());
+}
+
+struct Turn;
+
+impl Turn {
+    fn wait() -> Self {
+        *FREE_TURNS.1.wait_while(FREE_TURNS.0.lock().unwrap(), |free| *free == 0).unwrap() -= 1;
+        Self
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        *FREE_TURNS.0.lock().unwrap() += 1;
+        FREE_TURNS.1.notify_one();
+    }
 }
 
 /// A script starts a background job with SIGINT ignored. Children inherit that, and `d-engine lock` respects it. A handler that does
