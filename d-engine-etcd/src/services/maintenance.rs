@@ -113,9 +113,7 @@ pub(crate) async fn move_leader(call: &Call, request: pb::MoveLeaderRequest) -> 
     if cluster::find(&call.node.status().members, request.target_id).map_or(true, cluster::is_learner) {
         return Err(errors::BAD_TRANSFEREE.into());
     }
-    if request.target_id != call.node.id() {
-        cluster::operate(call, Operation::Transfer { to: request.target_id }).await?;
-    }
+    cluster::operate(call, Operation::Transfer { to: request.target_id }).await?;
     Ok(pb::MoveLeaderResponse::default())
 }
 

@@ -138,6 +138,8 @@ impl NodeCore {
                 }
                 Change::SetAddress { node, address }
             }
+            // A leader that was deposed without knowing it must not report success.
+            Operation::Transfer { to } if to == self.id() => return self.done_already(0, status.term).await,
             Operation::Transfer { to } => {
                 self.check_target_responds(to, deadline).await?;
                 self.check_target_applies(to, deadline).await?;
@@ -260,8 +262,7 @@ impl NodeCore {
     async fn check_target_applies(&self, to: NodeId, deadline: Instant) -> Result<()> {
         let wanted = self.applied();
         let until = d_engine_api::half_way_to(deadline);
-        while to != self.id()
-            && self.view.status().membership.is_voter(to)
+        while self.view.status().membership.is_voter(to)
             && let Ok(Some(report)) =
                 tokio::time::timeout_at(d_engine_api::half_way_to(deadline), self.fetch_report(to)).await
             && report.status.applied < wanted.min(report.status.persisted)
@@ -275,12 +276,26 @@ impl NodeCore {
         Ok(())
     }
 
-    /// Hands leadership over to `to`, if this node leads.
+    /// Hands leadership over to another voter, if this node leads. Succeeds only once `to` has contacted this node as the leader.
     pub(crate) async fn transfer(&self, to: NodeId, deadline: Instant) -> Result<Attempt<Operated>> {
+        let mut leadership = self.view.leadership();
+        let term = leadership.borrow().term;
         // Not only while callers are served: a node that ends hands leadership over.
         let reply =
             tokio::time::timeout_at(deadline, self.events.transfer(to)?).await.unwrap_or(Err(Refusal::TimedOut));
-        outcome_of_write(reply.map(|()| Operated::default()))
+        if let Attempt::NotLeader = outcome_of_write(reply)? {
+            return Ok(Attempt::NotLeader);
+        }
+        // The core responds when it steps down, which is before the target has won its election.
+        let elected = leadership.wait_for(|now| now.term > term && now.leader.is_some());
+        match tokio::time::timeout_at(deadline, elected).await.ok().and_then(|now| now.ok()?.leader) {
+            Some(leader) if leader == to => Ok(Attempt::Done(Operated::default())),
+            Some(leader) => {
+                let why = format!("it did not win the election; node {leader} is the leader");
+                Err(MembershipError::NotTransferred { node: to, why }.into())
+            }
+            None => Err(ClientError::Unknown),
+        }
     }
 
     /// Asks the node at an address whether it may become a member; `leaving` is the member that it replaces. Gives the id of its data
