@@ -67,6 +67,18 @@ pub trait KvCalls: Send + Sync + 'static {
 /// A `Client` and a node both dereference to `KeyValue`, so code that takes a `&KeyValue` works with
 /// either. If the cluster runs a custom state machine, every method returns `Rejected`.
 ///
+/// Keys and values are anything that converts into `Bytes`: a literal, a `String` or a `Vec<u8>`. A borrowed one must be copied:
+///
+/// ```
+/// # use d_engine_api::{ClientError, KeyValue};
+/// async fn copy(store: &KeyValue, from: &str, to: &str) -> Result<(), ClientError> {
+///     if let Some(value) = store.get(from.to_owned()).await?.value {
+///         store.put(to.to_owned(), value).await?;
+///     }
+///     Ok(())
+/// }
+/// ```
+///
 /// # Durability
 /// A write returns successfully only after it has been committed, which means that a quorum of voters has stored it,
 /// and applied. Reads are linearizable unless you choose another [`ReadMode`].
@@ -85,9 +97,9 @@ pub struct KeyValue {
 }
 
 impl KeyValue {
-    /// Creates a `KeyValue` that sends its requests through `calls`.
-    pub fn new(calls: Arc<dyn KvCalls>) -> Self {
-        Self { calls, with_session: Arc::default() }
+    /// Reads a key linearizably: the response reflects every write that was acknowledged before the call.
+    pub async fn get(&self, key: impl Into<Bytes>) -> Result<GetResponse> {
+        self.get_in_mode(key, ReadMode::Linearizable).await
     }
 
     /// Sets a key. If the key was attached to a lease, it is detached.
@@ -95,6 +107,50 @@ impl KeyValue {
         let command = KvCommand::Put { key: key.into(), value: value.into() };
         let (at, KvOutcome::Put { revision }) = self.propose(command).await? else { return Err(another_outcome()) };
         Ok(PutResponse::new(at.index, revision))
+    }
+
+    /// Deletes a key.
+    pub async fn delete(&self, key: impl Into<Bytes>) -> Result<DeleteResponse> {
+        let (at, KvOutcome::Deleted { revision, existed }) =
+            self.propose(KvCommand::Delete { key: key.into() }).await?
+        else {
+            return Err(another_outcome());
+        };
+        Ok(DeleteResponse::new(existed, at.index, revision))
+    }
+
+    /// Reads one page of a key range.
+    pub async fn range(&self, range: Range) -> Result<RangeResponse> {
+        let mode = range.mode;
+        let (at, KvAnswer::Range { records, more, revision }) =
+            self.ask(KvQuery::Range(range.into_query(false)), mode).await?
+        else {
+            return Err(another_answer());
+        };
+        Ok(RangeResponse::new(records, more, at.index, revision))
+    }
+
+    /// Runs a transaction: evaluates its comparisons, then applies one of its two lists of operations atomically, at
+    /// one revision.
+    ///
+    /// # Errors
+    /// `Rejected` with `DuplicateKey`, `TxnTooLarge`, `LeaseNotFound` or `KeyNotFound`. In each case nothing was
+    /// changed.
+    pub async fn txn(&self, txn: Txn) -> Result<TxnResponse> {
+        let done = self.propose(KvCommand::Txn(txn.into())).await?;
+        let (at, KvOutcome::Txn { revision, succeeded, results }) = done else { return Err(another_outcome()) };
+        Ok(TxnResponse { succeeded, results, index: at.index, revision })
+    }
+
+    /// Starts a watch that delivers every change to its keys once and in order, even if nodes fail. See [`Watcher`].
+    ///
+    /// A watch without a start revision does not deliver changes that were acknowledged before the call. Starting it
+    /// therefore requires a quorum, like a linearizable read.
+    ///
+    /// # Errors
+    /// `Rejected` with `Compacted` if the start revision is no longer available.
+    pub async fn watch(&self, watch: Watch) -> Result<Watcher> {
+        Watcher::begin(Arc::clone(&self.calls), watch.into()).await
     }
 
     /// Sets a key with options, such as attaching a lease or returning the previous record.
@@ -108,16 +164,6 @@ impl KeyValue {
             return Err(another_outcome());
         };
         Ok(PutWithResponse { prev, lease, index: at.index, revision })
-    }
-
-    /// Deletes a key.
-    pub async fn delete(&self, key: impl Into<Bytes>) -> Result<DeleteResponse> {
-        let (at, KvOutcome::Deleted { revision, existed }) =
-            self.propose(KvCommand::Delete { key: key.into() }).await?
-        else {
-            return Err(another_outcome());
-        };
-        Ok(DeleteResponse::new(existed, at.index, revision))
     }
 
     /// Deletes a key or a range of keys, optionally returning the deleted records.
@@ -146,23 +192,6 @@ impl KeyValue {
         Ok(CompareAndSwapResponse::new(succeeded, current, at.index, revision))
     }
 
-    /// Runs a transaction: evaluates its comparisons, then applies one of its two lists of operations atomically, at
-    /// one revision.
-    ///
-    /// # Errors
-    /// `Rejected` with `DuplicateKey`, `TxnTooLarge`, `LeaseNotFound` or `KeyNotFound`. In each case nothing was
-    /// changed.
-    pub async fn txn(&self, txn: Txn) -> Result<TxnResponse> {
-        let done = self.propose(KvCommand::Txn(txn.into())).await?;
-        let (at, KvOutcome::Txn { revision, succeeded, results }) = done else { return Err(another_outcome()) };
-        Ok(TxnResponse { succeeded, results, index: at.index, revision })
-    }
-
-    /// Reads a key linearizably: the response reflects every write that was acknowledged before the call.
-    pub async fn get(&self, key: impl Into<Bytes>) -> Result<GetResponse> {
-        self.get_in_mode(key, ReadMode::Linearizable).await
-    }
-
     /// Reads a key from the local state of the node that serves the request. The result may be stale.
     pub async fn get_local(&self, key: impl Into<Bytes>) -> Result<GetResponse> {
         self.get_in_mode(key, ReadMode::Local).await
@@ -174,17 +203,6 @@ impl KeyValue {
             return Err(another_answer());
         };
         Ok(GetResponse::new(record, at.index, revision))
-    }
-
-    /// Reads one page of a key range.
-    pub async fn range(&self, range: Range) -> Result<RangeResponse> {
-        let mode = range.mode;
-        let (at, KvAnswer::Range { records, more, revision }) =
-            self.ask(KvQuery::Range(range.into_query(false)), mode).await?
-        else {
-            return Err(another_answer());
-        };
-        Ok(RangeResponse::new(records, more, at.index, revision))
     }
 
     /// Counts the keys in a range, ignoring the range's limit.
@@ -289,23 +307,17 @@ impl KeyValue {
         Ok(LeaseListResponse { ids, more, index: at.index, revision })
     }
 
-    /// Starts a watch that delivers every change to its keys once and in order, even if nodes fail. See [`Watcher`].
-    ///
-    /// A watch without a start revision does not deliver changes that were acknowledged before the call. Starting it
-    /// therefore requires a quorum, like a linearizable read.
-    ///
-    /// # Errors
-    /// `Rejected` with `Compacted` if the start revision is no longer available.
-    pub async fn watch(&self, watch: Watch) -> Result<Watcher> {
-        Watcher::begin(Arc::clone(&self.calls), watch.into()).await
-    }
-
     /// Opens a new session, in which key-value writes are retried until their outcome is known and are never applied
     /// twice.
     ///
     /// A `Client` already uses a session for its key-value writes, unless its options disable that.
     pub async fn session(&self) -> Result<Session> {
         Session::open(Arc::clone(&self.calls)).await
+    }
+
+    /// Creates a `KeyValue` that sends its requests through `calls`.
+    pub fn new(calls: Arc<dyn KvCalls>) -> Self {
+        Self { calls, with_session: Arc::default() }
     }
 
     /// Returns a store whose writes use a session, which is renewed when it expires.

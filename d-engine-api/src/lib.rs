@@ -5,6 +5,9 @@
 //! * [`NodeService`] is the interface that a node offers to the servers in front of it.
 //! * [`admission`] holds the checks that every request passes on its way from a server to the node.
 
+// First, because rustdoc lists the methods of `KeyValue` in the order of their modules.
+mod key_value;
+
 mod access;
 mod admin;
 pub mod admission;
@@ -16,7 +19,6 @@ mod failure;
 mod hello;
 mod history;
 mod inspection;
-mod key_value;
 mod limits;
 mod listeners;
 mod maintenance;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use d_engine_core::command::{KvChange, KvWatch, WatchEnd, WatchMessage};
 use d_engine_core::{KvAnswer, KvQuery};
-use futures_util::StreamExt as _;
+use futures_util::{Stream, StreamExt as _, stream};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{ClientError, KvCalls, ReadMode, Reason, Result, WatchStream, another_answer, watch_begun};
@@ -130,6 +130,19 @@ impl Watcher {
         }
     }
 
+    /// Converts the watcher into a stream of the results of [`next`](Self::next).
+    ///
+    /// The stream ends after `Rejected` or `ShuttingDown`. After any other error, polling it again retries.
+    pub fn into_stream(self) -> impl Stream<Item = Result<Watched>> + Send + Unpin {
+        let events = stream::unfold(Some(self), |watcher| async {
+            let mut watcher = watcher?;
+            let event = watcher.next().await;
+            let is_last = matches!(event, Err(ClientError::Rejected { .. } | ClientError::ShuttingDown));
+            Some((event, (!is_last).then_some(watcher)))
+        });
+        Box::pin(events.fuse())
+    }
+
     async fn ended(&mut self, end: WatchEnd) {
         self.stream = None;
         // A slow watcher continues at once, because its node most likely still keeps the next changes.
@@ -229,7 +242,6 @@ mod tests {
 
     use async_trait::async_trait;
     use d_engine_core::{KvOutcome, KvRequest, LogId};
-    use futures_util::stream;
 
     use super::*;
     use d_engine_core::sync::lock;
@@ -314,6 +326,28 @@ mod tests {
         let streams = vec![vec![created(4)], vec![created(7), changes(5, &["a"], false)]];
         let (seen, _, asked_from) = watched(KvWatch::default(), streams).await;
         assert_eq!((seen, asked_from), (vec!["5 a".to_owned()], vec![5, 5, 6]));
+    }
+
+    #[tokio::test]
+    async fn a_stream_continues_after_an_unavailable_node_and_ends_after_a_compaction() {
+        let streams = vec![
+            vec![created(4), changes(5, &["a"], false)],
+            vec![Err(ClientError::unavailable("no node"))],
+            vec![created(6), changes(6, &["b"], false)],
+            vec![ended(WatchEnd::Compacted { first_revision: 8 })],
+        ];
+        let nodes = Arc::new(Nodes { streams: Mutex::new(streams.into()), ..Nodes::default() });
+        let events: Vec<_> = Watcher::begin(nodes, KvWatch::default()).await.unwrap().into_stream().collect().await;
+        let is_expected = matches!(
+            events[..],
+            [
+                Ok(Watched::Changes { revision: 5, .. }),
+                Err(ClientError::Unavailable { .. }),
+                Ok(Watched::Changes { revision: 6, .. }),
+                Err(ClientError::Rejected { why: Reason::Compacted { first_revision: 8 } }),
+            ]
+        );
+        assert!(is_expected, "{events:?}");
     }
 
     #[tokio::test]

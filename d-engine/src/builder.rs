@@ -52,6 +52,12 @@ pub struct NodeBuilder {
     owns_process: bool,
 }
 
+impl std::fmt::Debug for NodeBuilder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("NodeBuilder").field("node", &self.config.node).finish_non_exhaustive()
+    }
+}
+
 /// An `Arc` of a state machine, including `Arc<dyn StateMachine>`. This trait is sealed.
 pub trait SharedStateMachine: sealed::Sealed {
     /// Converts the state machine into a trait object.
@@ -246,10 +252,16 @@ impl NodeBuilder {
         Ok(Assembled(self))
     }
 
-    /// Validates the builder and starts the node.
+    /// Validates the builder, opens the data directory and starts the node.
+    ///
+    /// Must be called within a tokio runtime that outlives the node. The cluster may not have a leader yet when this returns; use
+    /// [`Node::wait_ready`] to wait for one.
     ///
     /// # Errors
-    /// Returns the errors of [`build`](NodeBuilder::build) and [`Assembled::start`].
+    /// Fails if the configuration is invalid, the listen address is in use, the storage cannot be read, or the data directory is in use,
+    /// is inconsistent, or belongs to another node or backend. Nothing is left running after an error.
+    ///
+    /// With `repair.automatic`, a damaged directory is repaired first. After [`StartupError::RepairPending`], start the node again.
     pub async fn start(self) -> Result<Node, StartupError> {
         self.build()?.start().await
     }
@@ -272,15 +284,8 @@ pub struct Assembled(NodeBuilder);
 impl Assembled {
     /// Opens the data directory and starts the node.
     ///
-    /// Must be called within a tokio runtime that outlives the node. The cluster may not have a leader yet when this returns; use
-    /// [`Node::wait_ready`] to wait for one.
-    ///
     /// # Errors
-    /// Fails if the listen address is in use, the storage cannot be read, or the data directory is in use, is inconsistent, or belongs
-    /// to another node or backend.
-    /// Nothing is left running after an error.
-    ///
-    /// With `repair.automatic`, a damaged directory is repaired first. After [`StartupError::RepairPending`], start the node again.
+    /// Same as [`NodeBuilder::start`].
     pub async fn start(self) -> Result<Node, StartupError> {
         self.launch().await
     }

@@ -2,7 +2,8 @@
 //!
 //! Start with [`Node`], or [`Client`] for a remote cluster. Both provide the methods of [`KeyValue`].
 //!
-//! This program runs a durable, linearizable store on one node. For three nodes, see [`cluster`].
+//! This program runs a durable, linearizable store on one node. For three nodes, see [`cluster`]. A node needs a tokio runtime with I/O
+//! and timers enabled, which must outlive it. One worker thread is enough.
 //!
 //! ```
 //! # #[cfg(feature = "embedded")]
@@ -13,6 +14,11 @@
 //! let node = d_engine::start(data).await?;
 //! node.put("greeting", "hello").await?;
 //! assert_eq!(node.get("greeting").await?.value.as_deref(), Some(&b"hello"[..]));
+//!
+//! // A request owns its keys and values, so copy borrowed ones.
+//! let name = String::from("greeting");
+//! let key: &str = &name;
+//! node.delete(key.to_owned()).await?;
 //! node.shutdown().await?;
 //! # Ok(())
 //! # }
@@ -86,7 +92,7 @@
 //! | `redb::Redb` | Feature `redb` | On disk, in pure Rust |
 //! | `rocksdb::RocksDb` | Feature `rocksdb`, a C++ compiler | On disk |
 //! | `sled::Sled` | Feature `sled` | On disk; rebuilt after a crash |
-//! | `mem::Memory` | Feature `mem` | In memory only |
+//! | `mem::Memory` | Feature `embedded` or `mem` | In memory only |
 //!
 //! To write your own, see [`storage`].
 //!
@@ -99,18 +105,19 @@
 //!
 //! | Feature | Provides | Also enables |
 //! |---|---|---|
-//! | `embedded` | file storage and [`start`](fn@start), for one or more nodes in a single process | |
+//! | `embedded` | the file and mem backends and [`start`](fn@start), for one or more nodes in a single process | |
 //! | `client` | [`Client`], which connects to a cluster with the framed protocol and falls back to gRPC | |
 //! | `app` (default) | typed applications | |
 //! | `file` (default) | | `embedded`, `client` |
 //! | `server` (default) | networking between nodes and for clients | `client` |
-//! | `mem`, `rocksdb`, `sled` | the storage engine of that name | `client` |
-//! | `redb` | the storage engine redb, which requires Rust 1.90 | |
+//! | `mem`, `rocksdb`, `sled` | the backend of that name | `client` |
+//! | `redb` | the redb backend, which requires Rust 1.90 | |
 //! | `prometheus` | `metrics::install`, which makes nodes serve `/metrics` | `server` |
 //! | `testing` | `testing::Cluster`, which injects faults, and laws for applications | `app`, `file` |
 //! | `test-suite` | conformance tests for storage adaptors | `client` |
 //!
-//! gRPC accounts for half of the crates in a default build. If your nodes do not need a network, you can leave it out:
+//! gRPC accounts for half of the crates in a default build. Its TLS library requires a C compiler. If your nodes do not need a
+//! network, you can leave it out:
 //!
 //! ```toml
 //! d-engine = { path = "…", default-features = false, features = ["embedded"] }
@@ -153,7 +160,12 @@ mod util;
 mod view;
 
 pub use builder::NodeBuilder;
-pub use config::{ConfigErrors, NodeConfig};
+/// The type of keys and values. Copy a borrowed one with `key.to_owned()` or `Bytes::copy_from_slice`.
+///
+pub use bytes::Bytes;
+pub use config::ConfigErrors;
+#[doc(inline)]
+pub use config::NodeConfig;
 pub use d_engine_api::{ClientError, KeyValue, ReadMode, Reply};
 #[cfg(feature = "client")]
 pub use d_engine_net::{Client, ClientOptions, ClientTls};
@@ -165,7 +177,9 @@ pub use node_core::Committed;
 pub use shortcuts::start;
 pub use snapshots::archive;
 
-/// Commands, outcomes, queries and watches of the built-in key-value store, and their encoding.
+/// Low-level: the encoding of key-value commands, for programs that read the committed log or wrap the built-in state machine. To read
+/// and write keys, use [`KeyValue`].
+///
 pub use d_engine_types::command;
 
 /// Requests and responses of [`KeyValue`].
@@ -296,7 +310,10 @@ pub mod state_machine {
         ApplyResult, Bytes, DigestView, Entry, EntryKind, Error, InMemory, InMemoryState, KEY_VALUE_MACHINE, LogId,
         Result, SnapshotChecksum, SnapshotMetadata, SnapshotView, StateDigest, StateMachine, WatchSink, async_trait,
     };
-    pub use d_engine_kv::{Handler, KvStateMachine, SnapshotContent, app};
+    /// Low-level: applications that work on bytes. Most programs use the typed `d_engine::app` instead.
+    ///
+    pub use d_engine_kv::app;
+    pub use d_engine_kv::{Handler, KvStateMachine, SnapshotContent};
     pub use d_engine_types::{ChecksumWriter, Reader};
 }
 
@@ -397,7 +414,7 @@ pub use util::text;
 #[cfg(feature = "embedded")]
 pub use d_engine_file as file;
 /// Volatile storage in memory.
-#[cfg(feature = "mem")]
+#[cfg(any(feature = "embedded", feature = "mem"))]
 pub use d_engine_mem as mem;
 /// redb storage, for data larger than memory, in pure Rust.
 #[cfg(feature = "redb")]

@@ -372,14 +372,14 @@ impl Node {
         self.core().transport.certificate_expires_at()
     }
 
-    /// Transfers leadership to the voter `to`.
+    /// Transfers leadership to the voter `to`, and returns once that voter is the leader.
     ///
     /// Writes continue until the target has responded and caught up, and then wait while it takes over. Each of the two steps may take
     /// one election timeout. A target that is behind in applying its log first gets half of the request timeout for that.
     ///
     /// # Errors
     /// `Rejected` with [`MembershipError::NotTransferred`](crate::MembershipError::NotTransferred) means that the transfer failed; the
-    /// error gives the reason.
+    /// error gives the reason. [`ClientError::Unknown`] means that no new leader was known in time; the target may still win.
     pub async fn transfer_leadership(&self, to: NodeId) -> Result<Operated> {
         self.operate(Operation::Transfer { to }).await
     }
@@ -524,7 +524,8 @@ impl Node {
     /// Finally, the node stops its threads and tasks, flushes the state machine and the log, and closes the storage, so that the data
     /// directory can be opened again. Unfinished writes fail with `Unknown`, and unfinished reads with `ShuttingDown`.
     ///
-    /// Further calls on any handle wait for the same shutdown.
+    /// Further calls on any handle wait for the same shutdown. A thread outside the node's runtime can call this too, as long as that
+    /// runtime is running.
     ///
     /// # Errors
     /// Returns [`StartupError::Failed`] if the node had failed earlier; it is shut down nevertheless. Returns

@@ -5,6 +5,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use d_engine_raft::Status;
+use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, watch};
 use tokio::task::AbortHandle;
 
@@ -30,6 +31,8 @@ const DROP_MAX: Duration = Duration::from_secs(10);
 /// state machine, which are emptied first.
 pub(crate) struct Shutdown {
     node: Arc<NodeCore>,
+    /// Runs the shutdown for a caller that is outside any runtime.
+    runtime: Handle,
     threads: Mutex<Vec<JoinHandle<()>>>,
     /// The threads that did not end.
     ended: OnceCell<Vec<String>>,
@@ -47,6 +50,7 @@ impl Shutdown {
     pub(crate) fn new(node: Arc<NodeCore>, threads: Vec<JoinHandle<()>>) -> Self {
         Self {
             node,
+            runtime: Handle::current(),
             threads: Mutex::new(threads),
             ended: OnceCell::new(),
             watcher: Mutex::default(),
@@ -78,8 +82,10 @@ impl Shutdown {
     /// Ends the node and waits for it. Returns the names of threads that did not end.
     pub(crate) async fn shut_down(self: &Arc<Self>) -> Vec<String> {
         let this = Arc::clone(self);
+        // The caller's runtime is certain to be running, and the node's may have stopped.
+        let runtime = Handle::try_current().unwrap_or_else(|_| self.runtime.clone());
         // In a task, so that the end is reached even if the caller gives up waiting.
-        let end = tokio::spawn(async move { this.ended.get_or_init(|| this.end()).await.to_owned() });
+        let end = runtime.spawn(async move { this.ended.get_or_init(|| this.end()).await.to_owned() });
         end.await.unwrap_or_else(|_| {
             tracing::error!(node = self.node.id(), "the node's shutdown was interrupted");
             Vec::new()

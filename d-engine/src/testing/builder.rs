@@ -26,6 +26,16 @@ pub struct ClusterBuilder {
     add_app: fn(NodeBuilder) -> NodeBuilder,
 }
 
+impl std::fmt::Debug for ClusterBuilder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ClusterBuilder")
+            .field("size", &self.founders)
+            .field("seed", &self.seed)
+            .field("timeout", &self.timeout)
+            .finish_non_exhaustive()
+    }
+}
+
 pub(super) fn address(id: NodeId) -> String {
     format!("in-process:{id}")
 }

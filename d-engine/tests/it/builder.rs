@@ -175,3 +175,35 @@ async fn a_node_whose_handle_was_never_used_runs_until_the_shutdown_signal() {
     shutdown.send(()).unwrap();
     crate::support::until("the node stops", || std::net::TcpStream::connect(tcp.address(1)).is_err()).await;
 }
+
+/// Drives a future on the calling thread, without a runtime.
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let mut future = std::pin::pin!(future);
+    loop {
+        match future.as_mut().poll(&mut std::task::Context::from_waker(std::task::Waker::noop())) {
+            std::task::Poll::Ready(output) => return output,
+            std::task::Poll::Pending => std::thread::sleep(std::time::Duration::from_millis(1)),
+        }
+    }
+}
+
+#[test]
+fn a_thread_outside_the_runtime_writes_reads_and_shuts_the_node_down() {
+    let dir = tempfile::tempdir().unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let node = runtime.block_on(d_engine::start(dir.path())).unwrap();
+    block_on(node.put("k", "v")).unwrap();
+    assert_eq!(block_on(node.get("k")).unwrap().value, Some(d_engine::Bytes::from("v")));
+    block_on(node.shutdown()).unwrap();
+
+    let reopened = runtime.block_on(d_engine::start(dir.path())).unwrap();
+    assert_eq!(block_on(reopened.get("k")).unwrap().value.unwrap(), "v");
+}
+
+#[test]
+fn debug_output_of_a_builder_names_the_directory_and_hides_storage_options() {
+    let mut config = NodeConfig::for_dir("some-directory");
+    config.storage.options.set("password", "hunter2");
+    let text = format!("{:?}", Node::builder(config));
+    assert!(text.contains("some-directory") && !text.contains("hunter2"), "{text}");
+}
