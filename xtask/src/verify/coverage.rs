@@ -70,9 +70,17 @@ fn packages() -> Vec<Package> {
     let arguments = ["metadata", "--no-deps", "--format-version=1"];
     let output = cargo_command().args(arguments).current_dir(root()).output().unwrap();
     let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let is_default =
+        |package: &Value| metadata["workspace_default_members"].as_array().unwrap().contains(&package["id"]);
+    let source = |target: &Value| fs::canonicalize(target["src_path"].as_str().unwrap()).unwrap();
+    let defaults = metadata["packages"].as_array().unwrap().iter().filter(|package| is_default(package));
+    let targets = defaults.flat_map(|package| package["targets"].as_array().unwrap());
+    let in_cargo_test: Vec<PathBuf> = targets.filter(|target| target["test"] == true).map(source).collect();
+    // `tests/unoptimised` builds some programs in place of their own packages.
+    let is_built_elsewhere = |target: &&Value| target["test"] == false && in_cargo_test.contains(&source(target));
     let package = |package: &Value| {
         let (mut programs, mut opt_in) = (Vec::new(), Vec::new());
-        for target in package["targets"].as_array().unwrap() {
+        for target in package["targets"].as_array().unwrap().iter().filter(|target| !is_built_elsewhere(target)) {
             let program = match target["kind"][0].as_str().unwrap() {
                 "test" => format!("--test={}", target["name"].as_str().unwrap()),
                 "bin" => "--bins".to_owned(),
@@ -87,7 +95,7 @@ fn packages() -> Vec<Package> {
         Package {
             name: package["name"].as_str().unwrap().to_owned(),
             directory: Path::new(package["manifest_path"].as_str().unwrap()).parent().unwrap().to_owned(),
-            is_default: metadata["workspace_default_members"].as_array().unwrap().contains(&package["id"]),
+            is_default: is_default(package),
             programs,
             opt_in,
         }
