@@ -285,7 +285,8 @@ impl StartupError {
             Self::Directory(StartError::LogIncomplete { .. }) => {
                 "Mount the log's volume or connect its database, and start the node again. If the log is lost, only a \
                  majority of other members can repair the node. Without one, salvage the state with `d-engine recover`, or \
-                 restore a backup. If the node crashed during its first start and never had data, empty the directory"
+                 restore a backup. If the node crashed during its first start and never had data, start it with a new \
+                 directory"
             }
             Self::Directory(StartError::StateBehindLog { .. }) => {
                 "Nothing was changed. Mount the state's volume or connect its database, and start the node again. If the \

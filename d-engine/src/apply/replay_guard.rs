@@ -41,8 +41,9 @@ impl ReplayGuard {
         if has_other_len || recorded.checksum.is_some() && recorded.checksum == state.checksum() {
             return Err(Error::invalid(format!(
                 "the state machine has kept its state, but its last_applied is {index}, so its commands would be applied \
-                 again. Store last_applied with the state, in apply or persist_last_applied, and empty the state once. If \
-                 repeating the commands is harmless, or the program's initial state has changed, delete {} before the start",
+                 again. Store last_applied with the state, in apply or persist_last_applied, and move the state's files \
+                 aside once. If repeating the commands is harmless, or the program's initial state has changed, delete {} \
+                 before the start",
                 path.display()
             )));
         }
