@@ -143,7 +143,7 @@ sections! {
         /// Quota on the memory that the data occupies; above it, writes that add data are rejected.
         ///
         /// Defaults to 70% of the memory available to the process, after subtracting 32 MiB. The smallest quota of any voter applies to
-        /// the cluster. 0 disables this node's quota. The redb, rocksdb and sled engines have no quota.
+        /// the cluster. 0 disables this node's quota. The redb, rocksdb and sled backends have no quota.
         max_data_bytes: Option<u64> = None, BYTES.like("2GiB");
         /// Maximum size of the history; above it, the oldest revisions are compacted regardless of their age.
         ///
@@ -192,15 +192,14 @@ sections! {
 
     /// Storage for the log and the data.
     storage: StorageSection {
-        /// Storage engine for the log and the data.
+        /// Backend for the log and the data.
         ///
-        /// `file` stores both in files and keeps all data in memory as well. `rocksdb` stores the log in files and the data in RocksDB, so
-        /// the data can be larger than memory. `mem` loses everything on restart. `sled` works like `rocksdb`, but rebuilds its data after a
-        /// crash. `redb` is like `rocksdb`, in pure Rust. A program can add other engines; `serve --help` lists them. The engine of a data
-        /// directory cannot be changed. If this key is unset, an existing directory keeps its engine and a new one uses `file`,
-        /// unless the program has another default.
+        /// `file` keeps all data in memory too, `redb` and `rocksdb` can hold more data than memory, `sled` suits data up to the size of its
+        /// cache, and `mem` loses everything on restart. A program can add other backends; `serve --help` lists them. The backend of a data
+        /// directory cannot be changed. If this key is unset, an existing directory keeps its backend and a new one uses `file`, unless the
+        /// program has another default.
         engine: Option<Engine> = None, PLAIN.like("rocksdb");
-        /// Size of the read cache of the redb, rocksdb and sled engines.
+        /// Size of the read cache of the redb, rocksdb and sled backends.
         ///
         /// A larger cache speeds up reads when the data does not fit in memory. RocksDB uses up to an additional 64 MiB for write buffers.
         cache_bytes: u64 = 256 << 20, BYTES.from(1 << 20);
@@ -217,9 +216,9 @@ sections! {
         ///
         /// Existing entries can be read regardless of this setting.
         log_compression: Compression = Compression::None;
-        /// The storage engine's own options, such as a connection string.
+        /// The backend's own options, such as a connection string.
         ///
-        /// Set each one as `storage.options.NAME`. An option that the engine does not declare is refused.
+        /// Set each one as `storage.options.NAME`. An option that the backend does not declare is refused.
         options: StorageOptions = StorageOptions::default();
     }
 
@@ -257,7 +256,7 @@ sections! {
         compression: Compression = Compression::None;
         /// Take local snapshots: flush the key-value store and record its position, instead of keeping a second copy of the data.
         ///
-        /// Recommended for clusters on `redb` or `rocksdb`; the other built-in engines ignore it. Repairing damaged data then requires a peer
+        /// Recommended for clusters on `redb` or `rocksdb`; the other built-in backends ignore it. Repairing damaged data then requires a peer
         /// or a backup. Only one snapshot is kept, whatever `kept` says.
         checkpoints: bool = false;
     }

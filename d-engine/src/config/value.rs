@@ -177,7 +177,7 @@ macro_rules! texts {
 texts!(
     String: "a string",
     Compression: "none or lz4",
-    Engine: "file, mem, rocksdb or sled",
+    Engine: "file, mem, redb, rocksdb or sled",
     TlsMode: "off, optional or required"
 );
 
