@@ -293,6 +293,12 @@ pub trait KvStore: Send + Sync + 'static {
     /// Returns the longest key and value that the store can hold. The result must not change while the store is open.
     ///
     /// Reads, deletes and the bounds of a range may still name a longer key. Treat it as a key that does not exist.
+    ///
+    /// The store is never given a larger pair. The leader cannot reject some pairs in advance: a session's stored response, the history
+    /// of a range deletion, accumulated grants, the rows of an application that runs on every replica, and data from before the member
+    /// joined. The member splits those into records that fit. While it holds split pairs, reads and writes need an extra lookup, and
+    /// installing a snapshot keeps those pairs in memory. A store that declares no limits receives every pair whole, and the first three
+    /// kinds can exceed 16 MiB.
     fn store_limits(&self) -> StoreLimits {
         StoreLimits::FULL
     }

@@ -80,6 +80,16 @@ pub const UNNAMED_MACHINE: &str = "custom";
 /// report that in its result, which must be the same on every replica; the other entries in the chunk are unaffected. Return
 /// `Unsupported` for a command whose version is newer than the code.
 ///
+/// A panic in `apply` stops the replica. Elsewhere it has a smaller effect, unless it poisons a lock that `apply` needs:
+///
+/// | Panic in | Effect |
+/// |---|---|
+/// | `read_at`, `get`, `watch`, `check_command` | The request is rejected |
+/// | `begin_snapshot`, `generate_snapshot_data`, [`SnapshotView::write`] | The snapshot fails and is retried. The log grows until one succeeds |
+/// | `begin_digest`, [`DigestView::digest`](crate::DigestView::digest) | This replica is not checked |
+/// | `due`, `leadership` | The node logs an error, and calls the method again after 1 s |
+/// | `apply_snapshot_from_file` | This node stops, or fails to start |
+///
 /// # Optional methods
 ///
 /// | Purpose | Methods |
@@ -89,7 +99,7 @@ pub const UNNAMED_MACHINE: &str = "custom";
 /// | Timed commands | [`leadership`](Self::leadership), [`due`](Self::due) |
 /// | Speed | [`never_waits`](Self::never_waits), [`begin_snapshot`](Self::begin_snapshot) |
 /// | A database of its own | [`has_durable_state`](Self::has_durable_state), [`save_checkpoint`](Self::save_checkpoint) |
-/// | Finding damage | [`begin_digest`](Self::begin_digest), [`scrub`](Self::scrub) |
+/// | Finding damage | [`begin_digest`](Self::begin_digest), [`scrub`](Self::scrub), [`len`](Self::len) |
 /// | Monitoring | [`store_metrics`](Self::store_metrics) |
 /// | Wrapping another state machine | [`wrapped`](Self::wrapped) |
 /// | The test suite | [`len`](Self::len), [`is_running`](Self::is_running), [`reset`](Self::reset) |

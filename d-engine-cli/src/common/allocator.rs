@@ -33,6 +33,9 @@ pub(crate) fn configure() {
 ///
 /// The limit also counts the holes in the heap. Small values split the hole that a large buffer leaves, so the next buffer would extend
 /// the heap again. A mapping leaves no hole, but costs page faults each time, so the threshold rises with the limit.
+///
+/// Under a limit of 256 MiB, puts of 256 KiB take 1.4 times as much CPU time as with a threshold of 4 MiB, and gets 1.7 times (three nodes
+/// under `d-engine bench --value-size 262144` at a fixed `--rate`; medians of five runs).
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 fn mmap_threshold(limit_bytes: u64) -> std::ffi::c_int {
     (limit_bytes / 2048).clamp(128 << 10, 4 << 20) as std::ffi::c_int

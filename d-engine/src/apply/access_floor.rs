@@ -3,6 +3,8 @@
 //! A crash or a repair can take the state back to an older snapshot, and with it the users and their permissions. The file `ACCESS`
 //! therefore names a committed entry at or after the last access change that the node has applied. It is written before the change
 //! takes effect, and no repair moves it. A cluster that has never had users has no such file.
+//!
+//! If the entry is missing from the node's own log, or the node is new, it must first catch up with a leader.
 
 use std::fs::File;
 use std::io::{self, Read as _};
