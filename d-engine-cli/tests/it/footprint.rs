@@ -126,7 +126,11 @@ async fn walk(flags: &[&str], seed: u64) {
         );
         let data: u64 = sizes.values().map(|(keys, len)| keys * (len + 110)).sum();
         let memory = if is_volatile || flags == ["--engine=file"] { 2 * data + 200 * MIB } else { (8 + 200) * MIB };
-        let (bounds, started) = ([2 * data.max(2 * MIB) + 2 * MIB, 6 * data + 32 * MIB, memory], Instant::now());
+        let bounds = match flags.contains(&"--set=snapshot.checkpoints=true") {
+            true => [2 * 2 * MIB + 2 * MIB, 4 * data + 32 * MIB, memory],
+            false => [2 * data.max(2 * MIB) + 2 * MIB, 6 * data + 32 * MIB, memory],
+        };
+        let started = Instant::now();
         loop {
             let [log, store, snapshots] = ["log", "kv", "snapshots"].map(|name| disk_bytes(&dir.path().join(name)));
             let used = [log, store + snapshots, memory_bytes(server.pid())];
