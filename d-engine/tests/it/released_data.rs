@@ -133,11 +133,15 @@ async fn rocksdb_of_5db9283() {
 
 /// Like `open_whole`, but also checks `gold.archive`, the history, the lease and access control.
 async fn open_with_facts<B: Backend>(commit: &str, digest: &'static str, gold_digest: &'static str) {
+    open_in_state::<B>(commit, State { digest, revision: 116, keys: 74 }, gold_digest).await;
+}
+
+async fn open_in_state<B: Backend>(commit: &str, expected: State, gold_digest: &'static str) {
     let unpacked = unpack(&format!("{commit}/{}.tar.zst", B::NAME));
     let dir = unpacked.path();
-    // The archive was saved before the last 20 writes.
-    State { digest: gold_digest, revision: 96, keys: 54 }.assert_is_in(&dir.join("gold.archive"), "gold.archive");
-    let expected = State { digest, revision: 116, keys: 74 };
+    // The archive was saved before the last 20 writes, each of which created a key.
+    let gold = State { digest: gold_digest, revision: expected.revision - 20, keys: expected.keys - 20 };
+    gold.assert_is_in(&dir.join("gold.archive"), "gold.archive");
     for start in ["first", "second"] {
         let nodes = start_with_state(&dir.join("cluster"), &expected, start, |node, _| node.backend::<B>()).await;
         for node in &nodes {
@@ -379,4 +383,34 @@ async fn rocksdb_of_8fc0e7f() {
     let digest = "97f0ffd8baca632f104c2cf166420b08020b74233c5f8631577bdabb89f0e001";
     let gold_digest = "21936b88836ad91afbcf73018f2d9b694bb7123497e4550d3f3c79749d1e2391";
     open_with_facts::<d_engine::rocksdb::RocksDb>("8fc0e7f", digest, gold_digest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn files_of_fee3edb() {
+    let digest = "574a7d32664bdf91e6b5cd118764f67492b1bda502874dccabc01d1c5afa234b";
+    let gold_digest = "d680e23142bc472d5a579b7fda11f63a400748cc9fe82eea0291cf51c20e2099";
+    open_in_state::<Files>("fee3edb", State { digest, revision: 119, keys: 77 }, gold_digest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sled_of_fee3edb() {
+    let digest = "85d47eef34a2232b9018058a1247df0cfe68843c943f019b4583b5880d021e3f";
+    let gold_digest = "80f0266a9639ae4ca8dc7afc9c1a971c2e008a72b929ab7729258b97921d4b64";
+    open_in_state::<Sled>("fee3edb", State { digest, revision: 119, keys: 77 }, gold_digest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn redb_of_fee3edb() {
+    let digest = "f19b72a845c847d56f7475466dc848f1df5818fb0c4e204cdeb2e520366a0489";
+    let gold_digest = "4029d7ecaf3b4d36fd53e1e51ee7c460e9c23759fef46c990a45cd7d5c984adb";
+    open_in_state::<Redb>("fee3edb", State { digest, revision: 119, keys: 77 }, gold_digest).await;
+}
+
+#[cfg(feature = "rocksdb")]
+#[tokio::test(flavor = "multi_thread")]
+async fn rocksdb_of_fee3edb() {
+    let digest = "756e29424b3c6cb4f8474b8a3205c611ff1cd23d60009a81b2aaffe6c5a627c9";
+    let gold_digest = "3f8ebbc31addf28ab8a21f9c136ca0b3c91048e7ca628940e624b5e05bc6ab53";
+    open_in_state::<d_engine::rocksdb::RocksDb>("fee3edb", State { digest, revision: 119, keys: 77 }, gold_digest)
+        .await;
 }

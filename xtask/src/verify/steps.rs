@@ -459,7 +459,7 @@ pub(super) const STEPS: &[Step] = &[
         Tests(concat!(
             backup!(),
             released_backup!(),
-            "--test=backup --test=v0_3_1_backup --test=v0_3_2_backup --test=v0_3_3_backup --test=v0_3_4_backup"
+            "--test=backup --test=v0_3_1_backup --test=v0_3_2_backup --test=v0_3_3_backup --test=v0_3_4_backup --test=v0_3_5_backup"
         )),
     ),
     step(

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod laws;
+mod released;
 mod store;
 #[path = "../support/mod.rs"]
 mod support;

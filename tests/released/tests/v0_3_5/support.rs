@@ -1,0 +1,1 @@
+../v0_3_4cd7b43/support.rs

@@ -1,0 +1,1 @@
+../v0_3_2_backup/library.rs

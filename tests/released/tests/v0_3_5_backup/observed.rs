@@ -1,0 +1,1 @@
+../v0_3_1/observed.rs
