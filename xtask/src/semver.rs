@@ -12,7 +12,7 @@ use crate::{Failed, cargo_command, installed, root, run, target};
 /// The libraries of the last release, with their optional features. `d-engine-rocksdb` is left out, because documenting it would
 /// compile RocksDB.
 const LIBRARIES: &[(&str, &str)] = &[
-    ("d-engine", "mem,prometheus,sled,test-suite,testing"),
+    ("d-engine", "mem,prometheus,redb,sled,test-suite,testing"),
     ("d-engine-api", "json"),
     ("d-engine-backup", ""),
     ("d-engine-cli", ""),

@@ -8,20 +8,22 @@ use crate::process::succeeds;
 use crate::{Failed, cargo_command, root, run, target};
 
 /// The commit and the feature level of each released version, oldest first.
-pub(crate) const RELEASED: [(&str, u32); 6] = [
+pub(crate) const RELEASED: [(&str, u32); 7] = [
     ("5db92834a41b6fa82e93870eec49e25d96aa4b4d", 1),
     ("4cd7b4377867f07bcef301e561a26fe1be9ae6cc", 2),
     ("5f5ef2b4a2bd0ca52b666ca281aca4bb83bbfe95", 3),
     ("d2a28404f955df0f3aa277b1e32958eefd4fbca9", 4),
     ("2beae93af1e28dbae10310bf2fc64e66cffcaf55", 4),
     ("8fc0e7f2ccd851ca32e00dcb26d0262cfcbc1116", 4),
+    ("fee3edb391702692d8b87279983aca526e571492", 4),
 ];
 
 /// The package, the binary and the flag of `chaos` for each node program. Typed applications exist from feature level 3 on.
 const PROGRAMS: [(&str, &str, Option<&str>); 2] =
     [("d-engine-cli", "d-engine", None), ("d-engine-chaos", "chaos-bank", Some("--app"))];
 
-/// The last release also shares a cluster with nodes that take local snapshots.
+/// The index in [`RELEASED`] of 0.3.4. It and later releases also share a cluster with nodes that take local snapshots.
+const LOCAL_SNAPSHOTS_FROM: usize = 5;
 const LOCAL_SNAPSHOTS: (&str, &str, Option<&str>) = ("d-engine-cli", "d-engine", Some("--engine=redb+checkpoints"));
 
 /// Whether the history has the released versions, which a shallow clone lacks.
@@ -42,11 +44,11 @@ pub(crate) fn upgrade(arguments: &[String]) -> Result<(), Failed> {
             missing.display()
         )));
     }
-    let [.., (last, _)] = RELEASED;
     let names_engine = arguments.iter().any(|argument| argument.starts_with("--engine"));
-    for (commit, level) in RELEASED {
+    for (index, (commit, level)) in RELEASED.into_iter().enumerate() {
         let programs = PROGRAMS.into_iter().filter(|(.., flag)| flag.is_none() || level >= 3);
-        for (package, binary, flag) in programs.chain((commit == last && !names_engine).then_some(LOCAL_SNAPSHOTS)) {
+        let local_snapshots = (index >= LOCAL_SNAPSHOTS_FROM && !names_engine).then_some(LOCAL_SNAPSHOTS);
+        for (package, binary, flag) in programs.chain(local_snapshots) {
             println!("upgrading {binary} from {} {}", &commit[..7], flag.unwrap_or_default());
             let mut command = Command::new(&chaos);
             command
