@@ -9,8 +9,8 @@ use std::time::Duration;
 use cluster_bench::{Work, name};
 use d_engine_harness::load::{Figures, Load, Round, Spread};
 
+use crate::Result;
 use crate::cluster::Data;
-use crate::log::Result;
 use crate::subject::{BY_UNARY_CALLS, UNARY_ALONE};
 use crate::system::System;
 

@@ -5,8 +5,8 @@ use std::path::Path;
 use bytes::Bytes;
 use cluster_bench::Work;
 
+use crate::Result;
 use crate::alternate::{self, Rounds};
-use crate::log::Result;
 use crate::subject::{Called, Measure};
 
 mod echo;

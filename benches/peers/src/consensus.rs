@@ -5,9 +5,9 @@ use std::path::Path;
 
 use cluster_bench::Work;
 
+use crate::Result;
 use crate::alternate::{self, Rounds};
 use crate::cluster::Data;
-use crate::log::Result;
 use crate::subject::Measure;
 
 mod core;

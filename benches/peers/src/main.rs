@@ -24,6 +24,8 @@ mod unary;
 use alternate::Rounds;
 use cluster::Data;
 
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
 /// Compares d-engine with other systems
 #[derive(Parser)]
 struct Arguments {

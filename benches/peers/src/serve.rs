@@ -11,9 +11,9 @@ use d_engine_harness::load::Load;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::Result;
 use crate::cluster::{self, Data};
 use crate::consensus;
-use crate::log::Result;
 use crate::subject::Measure;
 
 /// How long to wait for a leader.

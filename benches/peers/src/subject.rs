@@ -7,7 +7,7 @@ use cluster_bench::Work;
 use d_engine_harness::load::{Cost, Load, Round};
 use tokio::task::JoinSet;
 
-use crate::log::Result;
+use crate::Result;
 
 /// The upper bound of unary calls, and d-engine called in this way.
 pub const UNARY_ALONE: &str = "unary gRPC alone";

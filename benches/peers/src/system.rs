@@ -16,8 +16,8 @@ use d_engine_harness::load::Round;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 
+use crate::Result;
 use crate::cluster::Data;
-use crate::log::Result;
 
 /// How long a system may take for any request but a round.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(240);

@@ -9,8 +9,8 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
+use crate::Result;
 use crate::cluster::Data;
-use crate::log::Result;
 use crate::subject::{Called, Calls};
 
 /// Connections, which the callers share.

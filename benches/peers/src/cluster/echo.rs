@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
 use super::Data;
-use crate::log::Result;
+use crate::Result;
 use crate::subject::{Connect, Measure, Subject, UNARY_ALONE};
 use crate::unary::{Outcome, Protocol, Unary, unary};
 

@@ -12,7 +12,7 @@ use d_engine_harness::load::Cost;
 use tonic::transport::Channel;
 
 use super::Data;
-use crate::log::Result;
+use crate::Result;
 use crate::subject::{Connect, Measure, Subject};
 use crate::unary::{Outcome, Protocol, Unary};
 

@@ -11,7 +11,7 @@ use prost::Message;
 use tonic::transport::Channel;
 
 use super::Data;
-use crate::log::Result;
+use crate::Result;
 use crate::peers::locked_version;
 use crate::subject::{BY_UNARY_CALLS, Called, Calls, Connect, Measure, Subject};
 use crate::unary::{Outcome, Protocol, Unary, unary};

@@ -12,7 +12,7 @@ use d_engine_raft::{Answer, Boot, Command, Config, Driver, Event, Input, NodeId,
 use tokio::sync::{mpsc, oneshot};
 
 use super::SNAPSHOT_ENTRIES;
-use crate::log::Result;
+use crate::Result;
 use crate::subject::{Called, Calls, Connect, Measure, Subject};
 
 /// The maximum number of requests that a replica handles before it executes the resulting commands.

@@ -21,7 +21,7 @@ use openraft::{
     RaftSnapshotBuilder, Snapshot, SnapshotMeta, SnapshotPolicy, StoredMembership,
 };
 
-use crate::log::Result;
+use crate::Result;
 use crate::peers::locked_version;
 use crate::subject::{Called, Calls, Connect, Measure, Subject};
 

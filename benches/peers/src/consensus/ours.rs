@@ -12,7 +12,7 @@ use d_engine::{LocalRouter, Node, NodeBuilder, NodeConfig};
 use d_engine_core::{Entry, Error, LogId, SnapshotChecksum, SnapshotMetadata, StateMachine};
 use tokio::sync::watch;
 
-use crate::log::Result;
+use crate::Result;
 use crate::subject::{Called, Calls, Connect, Measure, Subject};
 
 const READY: Duration = Duration::from_secs(30);
