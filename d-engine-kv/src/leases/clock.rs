@@ -26,6 +26,8 @@ const GAP_MAX_MS: u64 = 500;
 
 /// The maximum number of checkpoints in one command.
 const CHECKPOINT_LEN: usize = 2_048;
+/// Small granted leases with this many keys in total bypass a mass expiry at each tick.
+const LOCK_KEYS_MAX: u64 = 64;
 /// A new leader takes over this many leases per tick, because writes wait meanwhile.
 const TAKEOVER_LEN: usize = 16_384;
 
@@ -77,9 +79,18 @@ struct Count {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Urgency {
-    /// A short lease that was granted explicitly. It may hold a lock, so it does not wait for a mass expiry.
-    High,
-    Low,
+    /// A granted lease that has been renewed, as that of a lock is.
+    Renewed,
+    /// It may hold a lock too, but etcd's clients also grant a lease for each key with a TTL.
+    Granted,
+    /// The TTL of a single key.
+    Owned,
+}
+
+/// What the leader needs to know about the leases that are due.
+struct Candidates<'a> {
+    keys_of: &'a dyn Fn(u64) -> u64,
+    may_expire: &'a dyn Fn(u64) -> bool,
 }
 
 impl LeaseClock {
@@ -115,7 +126,9 @@ impl LeaseClock {
     pub(crate) fn update(&mut self, leases: &mut Leases) {
         let ages = leases.take_ages();
         let restarted = leases.take_restarted();
+        let leased_keys = leases.take_leased_keys();
         if let Some(leader) = &mut self.leader {
+            leader.pace.note_leased(leased_keys);
             if let Some(takeover) = leader.takeover.as_mut().filter(|_| !ages.is_empty()) {
                 // Another node may have led between two ticks, and its time must not count twice.
                 takeover.since_ms = None;
@@ -160,18 +173,17 @@ impl LeaseClock {
         let Some(leader) = &mut self.leader else { return Vec::new() };
         let gap_ms = rounded_down(now).saturating_sub(leader.now_ms);
         leader.now_ms += gap_ms;
-        let started_keys = leader.fresh.values().map(|lease| lease.keys.max(1)).sum();
         for (id, lease) in std::mem::take(&mut leader.fresh) {
             leader.start(id, &lease, rounded_up(now).max(leader.now_ms), lease.remaining_ms);
         }
         leader.has_listened = gap_ms > GAP_MAX_MS && !leader.has_listened;
         let is_in_flight = |id| leader.counts.get(&id).is_some_and(|count| count.due_ms > count.end_ms);
-        let keys_max =
-            leader.pace.tick(leader.now_ms, gap_ms, started_keys, is_in_flight).filter(|_| !leader.has_listened);
-        let expiry = keys_max.and_then(|keys_max| leader.expire(keys_max, keys_of, may_expire));
+        let paced_keys = leader.pace.tick(leader.now_ms, gap_ms, is_in_flight);
+        let candidates = Candidates { keys_of, may_expire };
+        let expiries = if leader.has_listened { Vec::new() } else { leader.expire(paced_keys, &candidates) };
         // The checkpoints come first, because some replace those of the expiring leases.
         let mut commands = if leader.takeover.is_none() { leader.checkpoint() } else { Vec::new() };
-        commands.extend(expiry);
+        commands.extend(expiries);
         commands
     }
 }
@@ -193,7 +205,11 @@ impl Countdowns {
 
     fn start(&mut self, id: u64, lease: &Lease, since_ms: u64, remaining_ms: u64) {
         let end_ms = since_ms.saturating_add(remaining_ms);
-        let urgency = if lease.owned || lease.ttl_ms > SHORT_TTL_MAX_MS { Urgency::Low } else { Urgency::High };
+        let urgency = match lease {
+            Lease { owned: true, .. } => Urgency::Owned,
+            Lease { renewals: 0, .. } => Urgency::Granted,
+            Lease { .. } => Urgency::Renewed,
+        };
         let count = Count { began: lease.began, ttl_ms: lease.ttl_ms, end_ms, due_ms: end_ms, urgency };
         if lease.ttl_ms > SHORT_TTL_MAX_MS {
             self.checkpoints.insert(count.started(id), lease.age_ms() > 0 && lease.remaining_ms == remaining_ms);
@@ -215,41 +231,83 @@ impl Countdowns {
         };
     }
 
-    fn expire(
-        &mut self,
-        keys_max: u64,
-        keys_of: &dyn Fn(u64) -> u64,
-        may_expire: &dyn Fn(u64) -> bool,
-    ) -> Option<KvCommand> {
+    /// Returns this tick's expiries. `paced_keys` is `None` while a full one is in flight.
+    fn expire(&mut self, paced_keys: Option<u64>, candidates: &Candidates<'_>) -> Vec<KvCommand> {
+        let mut entries = vec![self.take_locks(candidates)];
+        let mut share = self.pace.take_share();
+        if let Some(keys_max) = paced_keys {
+            let (leases, keys) = self.take_oldest(keys_max, candidates);
+            self.pace.proposed(self.now_ms, keys, leases.last().map(|mark| mark.id));
+            share = if keys < keys_max { 0 } else { share.saturating_sub(keys) };
+            entries.push(leases);
+        }
+        while share > 0 {
+            let keys_max = share.min(self.pace.entry_keys());
+            let (leases, keys) = self.take_oldest(keys_max, candidates);
+            share = if keys < keys_max { 0 } else { share.saturating_sub(keys) };
+            entries.push(leases);
+        }
+        entries.retain(|leases| !leases.is_empty());
+        entries.iter_mut().for_each(|leases| leases.sort_unstable_by_key(|mark| mark.id));
+        entries.into_iter().map(|leases| KvCommand::LeaseExpire { leases }).collect()
+    }
+
+    /// Takes a few small granted leases, starting with the last that became due, because any backlog is older.
+    fn take_locks(&mut self, candidates: &Candidates<'_>) -> Vec<LeaseMark> {
+        let latest = |urgency| self.due_of(urgency).rev().take(LOCK_KEYS_MAX as usize);
+        let ids: Vec<u64> = latest(Urgency::Renewed).chain(latest(Urgency::Granted)).collect();
+        let mut room = LOCK_KEYS_MAX;
+        let mut leases = Vec::new();
+        for id in ids {
+            if let Some(rest) = room.checked_sub((candidates.keys_of)(id).max(1))
+                && let Some(mark) = self.take(id, candidates)
+            {
+                room = rest;
+                leases.push(mark);
+            }
+        }
+        leases
+    }
+
+    /// Takes the most urgent leases until they have `keys_max` keys, and returns them with the number of their keys.
+    fn take_oldest(&mut self, keys_max: u64, candidates: &Candidates<'_>) -> (Vec<LeaseMark>, u64) {
         let mut leases = Vec::new();
         let mut keys = 0;
         let mut postponed_keys = 0;
         while keys < keys_max
             && postponed_keys < KEYS_MAX
-            && let Some(id) = self.pop_due()
+            && let Some(id) =
+                [Urgency::Renewed, Urgency::Granted, Urgency::Owned].into_iter().find_map(|it| self.due_of(it).next())
         {
-            let Some(count) = self.counts.get_mut(&id) else { continue };
-            // Its record cannot show an age above its TTL.
-            self.checkpoints.remove(count.started(id));
-            if !may_expire(id) {
-                postponed_keys += keys_of(id);
-                self.postponed.insert(id);
-                continue;
+            match self.take(id, candidates) {
+                Some(mark) => {
+                    leases.push(mark);
+                    keys += (candidates.keys_of)(id).max(1);
+                }
+                None => postponed_keys += (candidates.keys_of)(id).max(1),
             }
-            leases.push(LeaseMark { id, began: count.began });
-            keys += keys_of(id).max(1);
-            count.due_ms = self.now_ms + RETRY_AFTER_MS;
-            self.ends.insert((count.urgency, count.due_ms, id));
         }
-        self.pace.proposed(self.now_ms, keys, leases.last().map(|mark| mark.id));
-        leases.sort_unstable_by_key(|mark| mark.id);
-        (!leases.is_empty()).then_some(KvCommand::LeaseExpire { leases })
+        (leases, keys)
     }
 
-    fn pop_due(&mut self) -> Option<u64> {
-        let first_due = |urgency| self.ends.range((urgency, 0, 0)..=(urgency, self.now_ms, u64::MAX)).next().copied();
-        let due = first_due(Urgency::High).or_else(|| first_due(Urgency::Low))?;
-        self.ends.take(&due).map(|(_, _, id)| id)
+    /// The leases of one urgency that are due, oldest first.
+    fn due_of(&self, urgency: Urgency) -> impl DoubleEndedIterator<Item = u64> {
+        self.ends.range((urgency, 0, 0)..=(urgency, self.now_ms, u64::MAX)).map(|(_, _, id)| *id)
+    }
+
+    /// Schedules the retry of a due lease and returns its mark, or postpones it.
+    fn take(&mut self, id: u64, candidates: &Candidates<'_>) -> Option<LeaseMark> {
+        let count = self.counts.get_mut(&id).expect("a lease leaves `ends` when it leaves `counts`");
+        self.ends.remove(&(count.urgency, count.due_ms, id));
+        // Its record cannot show an age above its TTL.
+        self.checkpoints.remove(count.started(id));
+        if !(candidates.may_expire)(id) {
+            self.postponed.insert(id);
+            return None;
+        }
+        count.due_ms = self.now_ms + RETRY_AFTER_MS;
+        self.ends.insert((count.urgency, count.due_ms, id));
+        Some(LeaseMark { id, began: count.began })
     }
 
     fn checkpoint(&mut self) -> Vec<KvCommand> {

@@ -97,6 +97,8 @@ pub(crate) struct Leases {
     restarted: Vec<u64>,
     /// What the checkpoints have shown that were loaded or applied since then.
     ages: Ages,
+    /// The keys that were leased since then. A new lease counts as its first key.
+    leased_keys: u64,
     /// Owned ones that have lost their last key.
     emptied: Vec<u64>,
 }
@@ -129,6 +131,7 @@ impl Leases {
             return Err(KvReject::LeaseExists { id });
         }
         self.leases.insert(chosen, Lease::new(lease.ttl_ms, lease.owned, lease.index));
+        self.leased_keys += 1;
         self.touch(chosen);
         Ok(chosen)
     }
@@ -179,6 +182,7 @@ impl Leases {
             return;
         }
         if let Some(lease) = self.leases.get_mut(&to) {
+            self.leased_keys += u64::from(lease.keys > 0);
             lease.keys += 1;
         }
         self.remove_keys(from, 1);
@@ -244,7 +248,11 @@ impl Leases {
 
     /// Whether the clock has anything to take.
     pub(crate) fn has_news(&self) -> bool {
-        !self.restarted.is_empty() || !self.ages.is_empty()
+        !self.restarted.is_empty() || !self.ages.is_empty() || self.leased_keys > 0
+    }
+
+    pub(super) fn take_leased_keys(&mut self) -> u64 {
+        std::mem::take(&mut self.leased_keys)
     }
 
     pub(super) fn take_ages(&mut self) -> Ages {

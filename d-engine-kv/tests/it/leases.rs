@@ -1,5 +1,6 @@
 //! Leases in virtual time, on several state machines that apply one log while the leader changes.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -73,9 +74,20 @@ impl Cluster {
     }
 
     fn grant_many(&mut self, count: usize, ttl_ms: u64) {
-        let chunk = entries(self.index + 1, &vec![KvCommand::LeaseGrant { id: 0, ttl_ms }; count]);
-        self.index += count as u64;
+        self.run_all(&vec![KvCommand::LeaseGrant { id: 0, ttl_ms }; count]);
+    }
+
+    /// Applies the commands as one chunk.
+    fn run_all(&mut self, commands: &[KvCommand]) {
+        let chunk = entries(self.index + 1, commands);
+        self.index += commands.len() as u64;
         self.machines.iter().for_each(|machine| _ = apply(machine, chunk.clone()).unwrap());
+    }
+
+    /// What the first node proposes after `gap`. Nothing is applied.
+    fn due_after(&mut self, gap: Duration) -> Vec<KvCommand> {
+        self.now += gap;
+        self.machines[0].due(self.now).iter().map(|command| KvCommand::decode(command).unwrap()).collect()
     }
 
     /// Replaces the leader by a replica that knows only the stored state.
@@ -335,10 +347,69 @@ fn a_mass_expiry_survives_a_lost_entry_and_lets_the_lease_of_a_lock_go_first() {
     let mut cluster = with_expiring_keys(10_000);
     let id = cluster.grant(500);
     assert_eq!(cluster.leader().due(cluster.now).len(), 1);
-    cluster.pass(ms(1_000));
-    assert!(cluster.lease(0, id).is_none() && cluster.leader().len() > 8_000);
     cluster.pass(ms(500));
+    assert!(cluster.lease(0, id).is_none() && cluster.leader().len() == 10_000);
+    cluster.pass(ms(1_000));
     assert!(cluster.leader().is_empty());
+}
+
+#[test]
+fn a_lock_does_not_wait_for_a_backlog_of_granted_leases_whatever_its_ttl() {
+    for (ttl_ms, is_renewed) in [(1_200, false), (1_000, true), (70_200, false)] {
+        let mut cluster = Cluster::new(1);
+        let lock = cluster.grant(ttl_ms);
+        cluster.attach("lock", lock);
+        if is_renewed {
+            cluster.keep(lock);
+        }
+        cluster.grant_many(10_000, ttl_ms / 1_000 * 1_000);
+        cluster.pass(ms(ttl_ms) + TICK);
+        assert_eq!(value(cluster.leader(), "lock"), None, "{ttl_ms} ms");
+        assert!(cluster.leases().len() > 4_000, "{ttl_ms} ms");
+    }
+}
+
+#[test]
+fn expiry_keeps_up_with_steady_writes_however_late_the_ticks_and_its_entries_are() {
+    const KEYS_PER_TICK: usize = 1_200;
+    const TTL_MS: u64 = 200;
+    for (gap_ms, queued_ticks, keys_per_lease) in [(200, 0, 1), (700, 0, 1), (400, 3, 1), (200, 1, 100)] {
+        let mut cluster = Cluster::new(1);
+        let mut queue = VecDeque::from(vec![Vec::new(); queued_ticks]);
+        for tick in 0..12 {
+            let mut puts = Vec::new();
+            for group in 0..KEYS_PER_TICK / keys_per_lease {
+                let lease = match keys_per_lease {
+                    1 => LeaseChoice::Ttl(TTL_MS),
+                    _ => LeaseChoice::Attach(cluster.grant(TTL_MS)),
+                };
+                let put = |n| KvCommand::PutWith(KvPut::new(format!("{tick}/{group}/{n}"), "").lease(lease));
+                puts.extend((0..keys_per_lease).map(put));
+            }
+            cluster.run_all(&puts);
+            queue.push_back(cluster.due_after(ms(gap_ms)));
+            cluster.run_all(&queue.pop_front().unwrap());
+            let keys = cluster.leader().len();
+            assert!(keys <= (2 + queued_ticks) * KEYS_PER_TICK, "{keys} keys after {tick} ticks of {gap_ms} ms");
+        }
+    }
+}
+
+#[test]
+fn only_new_keys_enlarge_a_mass_expiry() {
+    let mut cluster = with_expiring_keys(10_000);
+    let large = cluster.grant(600_000);
+    let put = |n| KvCommand::PutWith(KvPut::new(format!("new{n}"), "").lease(LeaseChoice::Attach(large)));
+    cluster.run_all(&Vec::from_iter((0..1_500).map(put)));
+    let expired = |cluster: &mut Cluster| {
+        let before = cluster.leader().len();
+        let expiries = cluster.due_after(2 * TICK);
+        cluster.run_all(&expiries);
+        before - cluster.leader().len()
+    };
+    assert_eq!(expired(&mut cluster), 3_000);
+    cluster.keep(large);
+    assert_eq!(expired(&mut cluster), 512);
 }
 
 /// The keys are all due at the present time, which has had no tick yet.
