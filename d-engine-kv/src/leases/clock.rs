@@ -13,13 +13,11 @@ use std::time::Duration;
 use d_engine_core::KvCommand;
 use d_engine_core::command::{LeaseMark, LeaseTime};
 
-use crate::leases::ages::Ages;
+use crate::leases::ages::{Ages, SHORT_TTL_MAX_MS};
 use crate::leases::checkpoints::{Checkpoints, Started};
 use crate::leases::pace::{KEYS_MAX, Pace, RETRY_AFTER_MS};
 use crate::leases::table::{Lease, Leases};
 
-/// A lease with at most this TTL has no checkpoints. A new leader restarts it, so that its holder has time to reconnect.
-const SHORT_TTL_MAX_MS: u64 = 60_000;
 /// After a longer gap between two ticks than this, the clock ends nothing at first: keep-alives may have waited meanwhile. They
 /// have been applied by the next tick, however long that took.
 const GAP_MAX_MS: u64 = 500;
@@ -54,7 +52,9 @@ struct Countdowns {
     ends: BTreeSet<(Urgency, u64, u64)>,
     /// The leases that are due but may not expire yet. They are not in `ends`, so that they do not delay the others.
     postponed: BTreeSet<u64>,
-    checkpoints: Checkpoints,
+    long_checkpoints: Checkpoints,
+    /// Those of the short leases that have not been renewed under this leader.
+    short_checkpoints: Checkpoints,
     pace: Pace,
 }
 
@@ -67,7 +67,7 @@ struct Takeover {
 }
 
 /// One lease on the leader.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 struct Count {
     began: u64,
     ttl_ms: u64,
@@ -105,13 +105,13 @@ impl LeaseClock {
 
     /// Tells the clock that this node is the leader, and takes over some of the existing leases.
     pub(crate) fn lead(&mut self, now: Duration, leases: &Leases) {
-        let leader = self.leader.get_or_insert_with(|| Countdowns::new(rounded_down(now)));
+        let leader = self.leader.get_or_insert_with(|| Countdowns::new(rounded_down(now), leases.len() > 0));
         let Some(Takeover { next_id, since_ms }) = leader.takeover else { return };
         let since_ms = since_ms.unwrap_or(rounded_up(now));
         let mut rest = leases.iter_from(next_id);
         for (id, lease) in rest.by_ref().take(TAKEOVER_LEN) {
             if !leader.counts.contains_key(&id) && !leader.fresh.contains_key(&id) {
-                leader.start(id, lease, since_ms, logged_ms(&self.ages, lease));
+                leader.start(id, lease, since_ms, logged_ms(&self.ages, lease), true);
             }
         }
         leader.takeover = rest.next().map(|(next_id, _)| Takeover { next_id, since_ms: Some(since_ms) });
@@ -174,7 +174,7 @@ impl LeaseClock {
         let gap_ms = rounded_down(now).saturating_sub(leader.now_ms);
         leader.now_ms += gap_ms;
         for (id, lease) in std::mem::take(&mut leader.fresh) {
-            leader.start(id, &lease, rounded_up(now).max(leader.now_ms), lease.remaining_ms);
+            leader.start(id, &lease, rounded_up(now).max(leader.now_ms), lease.remaining_ms, false);
         }
         leader.has_listened = gap_ms > GAP_MAX_MS && !leader.has_listened;
         let is_in_flight = |id| leader.counts.get(&id).is_some_and(|count| count.due_ms > count.end_ms);
@@ -189,7 +189,7 @@ impl LeaseClock {
 }
 
 impl Countdowns {
-    fn new(now_ms: u64) -> Self {
+    fn new(now_ms: u64, has_inherited: bool) -> Self {
         Self {
             now_ms,
             has_listened: false,
@@ -198,12 +198,13 @@ impl Countdowns {
             fresh: BTreeMap::new(),
             ends: BTreeSet::new(),
             postponed: BTreeSet::new(),
-            checkpoints: Checkpoints::new(now_ms),
+            long_checkpoints: Checkpoints::new(now_ms, has_inherited),
+            short_checkpoints: Checkpoints::new(now_ms, has_inherited),
             pace: Pace::new(),
         }
     }
 
-    fn start(&mut self, id: u64, lease: &Lease, since_ms: u64, remaining_ms: u64) {
+    fn start(&mut self, id: u64, lease: &Lease, since_ms: u64, remaining_ms: u64, is_inherited: bool) {
         let end_ms = since_ms.saturating_add(remaining_ms);
         let urgency = match lease {
             Lease { owned: true, .. } => Urgency::Owned,
@@ -211,8 +212,9 @@ impl Countdowns {
             Lease { .. } => Urgency::Renewed,
         };
         let count = Count { began: lease.began, ttl_ms: lease.ttl_ms, end_ms, due_ms: end_ms, urgency };
-        if lease.ttl_ms > SHORT_TTL_MAX_MS {
-            self.checkpoints.insert(count.started(id), lease.age_ms() > 0 && lease.remaining_ms == remaining_ms);
+        if is_inherited || lease.ttl_ms > SHORT_TTL_MAX_MS {
+            let is_logged = lease.age_ms() > 0 && lease.remaining_ms == remaining_ms;
+            self.checkpoints_for(lease.ttl_ms).insert(count.started(id), is_logged);
         }
         self.ends.insert((urgency, end_ms, id));
         self.counts.insert(id, count);
@@ -223,7 +225,7 @@ impl Countdowns {
         if let Some(count) = self.counts.remove(&id) {
             self.ends.remove(&(count.urgency, count.due_ms, id));
             self.postponed.remove(&id);
-            self.checkpoints.remove(count.started(id));
+            self.checkpoints_for(count.ttl_ms).remove(count.started(id));
         }
         match lease {
             Some(lease) => self.fresh.insert(id, *lease),
@@ -297,16 +299,17 @@ impl Countdowns {
 
     /// Schedules the retry of a due lease and returns its mark, or postpones it.
     fn take(&mut self, id: u64, candidates: &Candidates<'_>) -> Option<LeaseMark> {
-        let count = self.counts.get_mut(&id).expect("a lease leaves `ends` when it leaves `counts`");
+        let mut count = self.counts[&id];
         self.ends.remove(&(count.urgency, count.due_ms, id));
         // Its record cannot show an age above its TTL.
-        self.checkpoints.remove(count.started(id));
+        self.checkpoints_for(count.ttl_ms).remove(count.started(id));
         if !(candidates.may_expire)(id) {
             self.postponed.insert(id);
             return None;
         }
         count.due_ms = self.now_ms + RETRY_AFTER_MS;
         self.ends.insert((count.urgency, count.due_ms, id));
+        self.counts.insert(id, count);
         Some(LeaseMark { id, began: count.began })
     }
 
@@ -315,9 +318,14 @@ impl Countdowns {
             let remaining_ms = self.counts.get(&mark.id)?.end_ms.saturating_sub(self.now_ms).max(1);
             Some(LeaseTime { mark, remaining_ms })
         };
-        let mut times: Vec<_> = self.checkpoints.due(self.now_ms).into_iter().filter_map(time).collect();
+        let due = [&mut self.long_checkpoints, &mut self.short_checkpoints].map(|it| it.due(self.now_ms));
+        let mut times: Vec<_> = due.into_iter().flatten().filter_map(time).collect();
         times.sort_unstable_by_key(|time| time.mark.id);
         times.chunks(CHECKPOINT_LEN).map(|leases| KvCommand::LeaseCheckpoint { leases: leases.to_vec() }).collect()
+    }
+
+    fn checkpoints_for(&mut self, ttl_ms: u64) -> &mut Checkpoints {
+        if ttl_ms > SHORT_TTL_MAX_MS { &mut self.long_checkpoints } else { &mut self.short_checkpoints }
     }
 }
 
@@ -329,8 +337,7 @@ impl Count {
 
 /// The remaining time of a lease according to its own checkpoint and those of younger leases.
 fn logged_ms(ages: &Ages, lease: &Lease) -> u64 {
-    let age_ms = if lease.ttl_ms > SHORT_TTL_MAX_MS { ages.of(lease.began) } else { 0 };
-    lease.remaining_ms.min(lease.ttl_ms.saturating_sub(age_ms))
+    lease.remaining_ms.min(lease.ttl_ms.saturating_sub(ages.of(lease.began, lease.ttl_ms)))
 }
 
 /// Saturates far below the maximum, so that sums of times cannot overflow.

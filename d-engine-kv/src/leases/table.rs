@@ -164,7 +164,7 @@ impl Leases {
         };
         // It only runs out: a note that came late does not give time back.
         lease.remaining_ms = lease.remaining_ms.min(time.remaining_ms);
-        self.ages.add(lease.began, lease.age_ms());
+        self.ages.add(lease.began, lease.ttl_ms, lease.age_ms());
         self.dirty.insert(time.mark.id);
         true
     }
@@ -216,7 +216,7 @@ impl Leases {
     pub(crate) fn load(&mut self, id: u64, record: &[u8]) -> Result<()> {
         let keys = self.leases.get(&id).map_or(0, |lease| lease.keys);
         let lease = Lease { keys, ..Lease::decode(record)? };
-        self.ages.add(lease.began, lease.age_ms());
+        self.ages.add(lease.began, lease.ttl_ms, lease.age_ms());
         self.leases.insert(id, lease);
         Ok(())
     }

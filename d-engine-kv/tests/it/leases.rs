@@ -471,7 +471,8 @@ fn many_idle_leases_share_a_checkpoint_that_every_replica_understands() {
     cluster.pass(ms(180_000));
     cluster.lead(1);
     cluster.pass(ms(180_000));
-    assert!(cluster.logged_bytes < 300, "{}", cluster.logged_bytes);
+    // One checkpoint of 31 bytes in each of the first leader's 3 rounds and the second's 13.
+    assert!(cluster.logged_bytes <= 16 * 31, "{}", cluster.logged_bytes);
     assert_eq!(digest(&cluster.machines[0]), digest(&cluster.machines[1]));
     let on_follower = cluster.lease(0, 1).unwrap().remaining_ms;
     assert!((240_000..=360_000).contains(&on_follower), "{on_follower}");
@@ -503,6 +504,38 @@ fn a_checkpoint_does_not_shorten_the_grace_of_a_short_lease() {
     cluster.pass(ms(54_000));
     cluster.lead(1);
     assert_eq!(ids.map(|id| cluster.remaining_ms(id)), [55_000, 550_100]);
+}
+
+#[test]
+fn leases_expire_although_the_leader_keeps_changing_and_never_early() {
+    for (tenure_s, count, restarts) in
+        [(30, 1, false), (30, 1, true), (30, 1_100, false), (30, 1_100, true), (8, 1, false)]
+    {
+        let mut cluster = Cluster::new(2);
+        let ttls_s = [20, 45, 60, 61, 200];
+        ttls_s.iter().for_each(|ttl_s| cluster.grant_many(count, ttl_s * 1_000));
+        let renewed = cluster.grant(45_000);
+        for second in 1..=340 {
+            cluster.pass(ms(1_000));
+            for (id, ttl_s) in (1..).step_by(count).zip(ttls_s) {
+                // The first leader logs nothing. The others log every 5 s.
+                let latest_s = tenure_s + ttl_s * tenure_s / ((tenure_s - 1) / 5 * 5) + 1;
+                let exists = cluster.lease(cluster.leader, id).is_some();
+                assert!(exists || second > ttl_s, "a lease of {ttl_s} s has expired after {second} s");
+                assert!(!exists || second < latest_s, "a lease of {ttl_s} s is left after {second} s");
+            }
+            if second % 44 == 0 {
+                assert_eq!(cluster.keep(renewed), KvOutcome::LeasesKept { revision: 0, ttls_ms: vec![45_000] });
+            }
+            match second % tenure_s {
+                0 if restarts => cluster.restart_leader(),
+                0 => cluster.lead(1 - cluster.leader),
+                _ => {}
+            }
+        }
+        assert_eq!(cluster.leases(), [renewed]);
+        assert_eq!(digest(&cluster.machines[0]), digest(&cluster.machines[1]));
+    }
 }
 
 #[test]
