@@ -29,8 +29,10 @@ pub(crate) use shortage::Shortage;
 pub(crate) use view::SweptView;
 
 /// How many keys the range deletions and lease revocations of one chunk remove directly. A sweep visits a quarter as many records.
-/// Every other write visits a 32nd, so that removals complete even if nobody calls `sweep`.
+/// Every other write visits at least a 32nd, so that removals complete even if nobody calls `sweep`.
 const DIRECT_KEYS_MAX: usize = 4_096;
+/// A write sweeps this many times the records and bytes that it adds, so that removals keep up with any load.
+const SWEPT_PER_PUT: usize = 2;
 /// The same while records stay in place, where each key that is removed directly needs a removal of its own.
 const SHORT_DIRECT_KEYS_MAX: usize = 16;
 /// While this many deletions are pending, only those that exceed the memory budget are deferred, because reads check each of them.
@@ -111,7 +113,22 @@ impl SweptStore {
         if removals.is_empty() && !self.has_pending() {
             return self.inner.write(batch);
         }
-        self.write_and_sweep(batch, removals, self.direct_keys_max.load(SeqCst) / 32)
+        let (mut records, mut bytes) = (0, 0);
+        for op in &batch.ops {
+            if let WriteOp::Put(key, value) = op
+                && is_user_key(key)
+            {
+                records += SWEPT_PER_PUT;
+                bytes += SWEPT_PER_PUT * value.len();
+            }
+        }
+        let keys_max = self.direct_keys_max.load(SeqCst);
+        // The step that is written with the batch covers the remainder. The others are separate, which bounds their memory.
+        let steps = (records / (DIRECT_KEYS_MAX / 4)).max(bytes / STEP_BYTES);
+        for _ in (0..steps).take_while(|_| self.pending.load(SeqCst) > 0 && self.is_sweeping()) {
+            self.write_and_sweep(WriteBatch::new(), Vec::new(), keys_max / 4)?;
+        }
+        self.write_and_sweep(batch, removals, records.clamp(keys_max / 32, keys_max / 4))
     }
 
     /// Carries out a part of the pending removals, and returns whether it can continue. This changes nothing that a read returns.

@@ -58,6 +58,20 @@ fn history_bytes(machine: &KvStateMachine) -> u64 {
 }
 
 #[test]
+fn even_a_huge_chunk_removes_as_much_compacted_history_as_it_adds() {
+    const PUTS: usize = 36_000;
+    let machine = machine();
+    run(&machine, &[ON, put("k", "v")]);
+    let sizes = [(); 2].map(|()| {
+        run(&machine, &vec![put("k", "v"); PUTS]);
+        let counts = machine.key_value_counts().unwrap();
+        run(&machine, &[KvCommand::Compact { revision: counts.revision }]);
+        counts.history_bytes
+    });
+    assert!(sizes[1] <= sizes[0] + sizes[0] / 50, "{sizes:?}");
+}
+
+#[test]
 fn earlier_revisions_can_be_read_until_they_are_compacted() {
     let machine = machine();
     outcomes(&machine, 1, &[put("a", "1")]);

@@ -93,6 +93,20 @@ fn a_large_deletion_writes_small_batches_and_ends_in_the_same_bytes() {
 }
 
 #[test]
+fn writes_sweep_more_than_they_add_without_any_tick() {
+    for (puts, chunks) in [(KEYS / 2, 1), (KEYS / 20, 10)] {
+        let store = TestStore::with_views();
+        let machine = filled(&store, history(), b"v");
+        run(&machine, KvCommand::DeleteRange(delete_all()));
+        for chunk in 0..chunks {
+            let puts = Vec::from_iter((0..puts).map(|number| put(&format!("new/{chunk}/{number}"), "v")));
+            outcomes(&machine, machine.last_applied().index + 1, &puts);
+        }
+        assert_eq!(copies(&store), KEYS, "chunks of {puts} puts");
+    }
+}
+
+#[test]
 fn a_tick_reports_the_work_that_it_leaves_unless_the_store_fails() {
     let store = TestStore::with_views();
     let machine = filled(&store, history(), b"v").with_tick_budget(Duration::ZERO);
