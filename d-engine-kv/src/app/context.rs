@@ -45,6 +45,7 @@ pub struct Context<'a> {
     caller: &'a AppCaller,
     next_timer_ms: Option<u64>,
     parked_timers: u64,
+    timers_set: usize,
     written_bytes: usize,
 }
 
@@ -52,6 +53,7 @@ pub struct Context<'a> {
 pub(super) struct Effects {
     pub(super) writes: Writes,
     pub(super) staged: Staged,
+    pub(super) timers_set: usize,
     next_event: u64,
     next_timer_ms: Option<u64>,
     parked_timers: u64,
@@ -69,7 +71,7 @@ impl Effects {
 impl<'a> Context<'a> {
     pub(super) fn new(view: View<'a>, handler: &'a dyn Handler, seed: u64, caller: &'a AppCaller) -> Self {
         let Installed { next_timer_ms, parked_timers, .. } = *view.app;
-        Self { view, handler, random: seed, caller, next_timer_ms, parked_timers, written_bytes: 0 }
+        Self { view, handler, random: seed, caller, next_timer_ms, parked_timers, timers_set: 0, written_bytes: 0 }
     }
 
     /// Returns where the command comes from.
@@ -137,6 +139,7 @@ impl<'a> Context<'a> {
         let deadline = digits(at_ms);
         self.write(self.full_key(&[DUE, deadline.as_bytes(), b"/", name.as_bytes()]), command);
         self.write(self.full_key(&[TIMERS, name.as_bytes()]), deadline.into());
+        self.timers_set += 1;
         self.next_timer_ms = Some(self.next_timer_ms.map_or(at_ms, |next_ms| next_ms.min(at_ms)));
     }
 
@@ -208,10 +211,17 @@ impl<'a> Context<'a> {
 
     /// The outer error comes from the store, and the inner one is the first rule that the command broke.
     pub(super) fn finish(self) -> Result<Result<Effects, AppError>> {
-        let Self { mut view, next_timer_ms, parked_timers, .. } = self;
+        let Self { mut view, next_timer_ms, parked_timers, timers_set, .. } = self;
         let next_event = view.next_event;
         let staged = std::mem::take(&mut view.staged);
-        Ok(view.finish()?.map(|writes| Effects { writes, staged, next_event, next_timer_ms, parked_timers }))
+        Ok(view.finish()?.map(|writes| Effects {
+            writes,
+            staged,
+            timers_set,
+            next_event,
+            next_timer_ms,
+            parked_timers,
+        }))
     }
 }
 

@@ -30,6 +30,10 @@ pub use quota::Limits;
 use quota::Quota;
 pub use task::{Task, Work};
 
+/// While timers or idempotency keys are overdue, the next [`Task::Tidy`] handles this many more for each that a call adds. Only one such
+/// task is in flight, but any number of calls, so a fixed share would fall behind.
+const TIDIED_PER_ADDED: usize = 2;
+
 /// Runs an application's code for one leader. After any error, it must be replaced.
 pub struct Executor {
     handler: Arc<dyn Handler>,
@@ -41,6 +45,9 @@ pub struct Executor {
     steps: Vec<u8>,
     /// The failed attempts of postponed timers, by deadline and name.
     attempts: BTreeMap<(u64, String), u32>,
+    /// The additional timers and idempotency keys that the next [`Task::Tidy`] handles.
+    extra_timers: usize,
+    extra_keys: usize,
     /// The fingerprints that were announced for the current group.
     announced: Vec<u64>,
     /// Identifies this process in announcements.
@@ -87,6 +94,8 @@ impl Executor {
             quota,
             steps: Vec::new(),
             attempts: BTreeMap::new(),
+            extra_timers: 0,
+            extra_keys: 0,
             announced: Vec::new(),
             process: 0,
         })
@@ -190,6 +199,13 @@ impl Executor {
             && !(effects.writes.iter().any(removes_row) && self.quota.reserve(&record, &mut self.rows)?)
         {
             effects.writes.append(&mut record);
+        }
+        let is_due = |at_ms: Option<u64>| at_ms.is_some_and(|at_ms| at_ms <= self.app.time_ms);
+        if is_due(self.app.next_timer_ms) {
+            self.extra_timers += TIDIED_PER_ADDED * effects.timers_set;
+        }
+        if is_due(self.app.next_expiry_ms) && expiry_ms.is_some() {
+            self.extra_keys += TIDIED_PER_ADDED;
         }
         let mut writes = self.admit(effects)?;
         writes.extend(record);

@@ -41,12 +41,13 @@ impl Executor {
 
     pub(super) fn expire_keys(&mut self, now_ms: u64) -> Step {
         let mut writes = Writes::new();
+        let expired_max = EXPIRED_PER_STEP + std::mem::take(&mut self.extra_keys);
         if self.app.next_expiry_ms.is_some_and(|at_ms| at_ms <= now_ms) {
             // A leader of version 0.3.2 may have added keys that expire before `next_expiry_ms`.
             let view = self.view();
-            let keys = view.scan(EXPIRY, Some(AFTER_EXPIRY), Direction::Forward, EXPIRED_PER_STEP + 1, Fetch::Keys);
+            let keys = view.scan(EXPIRY, Some(AFTER_EXPIRY), Direction::Forward, expired_max + 1, Fetch::Keys);
             let deadline = |(key, _): &(Bytes, Bytes)| parse_digits(&key[EXPIRY.len()..]);
-            let expired = keys.partition_point(|row| deadline(row) <= Some(now_ms)).min(EXPIRED_PER_STEP);
+            let expired = keys.partition_point(|row| deadline(row) <= Some(now_ms)).min(expired_max);
             for (key, _) in &keys[..expired] {
                 let name = key.get(EXPIRY.len() + DIGITS + 1..).unwrap_or_default();
                 writes.extend([(view.full_key(&[key]), None), (view.full_key(&[ONCE, name]), None)]);

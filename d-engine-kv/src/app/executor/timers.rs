@@ -21,11 +21,12 @@ impl Executor {
     /// # Errors
     /// Fails if the store does.
     pub fn due_timers(&self, Stamp { time_ms, mut seed, .. }: Stamp) -> Result<Vec<Work>> {
-        let timers = Timer::earliest(self.view(), time_ms, TIMERS_PER_BATCH)?.into_iter();
+        let timers = Timer::earliest(self.view(), time_ms, TIMERS_PER_BATCH + self.extra_timers)?.into_iter();
         Ok(timers.map(|timer| Work::new(Task::Fire(timer), None, Stamp::new(time_ms, split_mix(&mut seed)))).collect())
     }
 
     pub(super) fn find_next_timer(&mut self) -> Result<(), Stop> {
+        self.extra_timers = 0;
         self.app.next_timer_ms = Timer::earliest(self.view(), u64::MAX, 1)?.first().map(|timer| timer.at_ms);
         self.attempts = self.attempts.split_off(&(self.app.next_timer_ms.unwrap_or(u64::MAX), String::new()));
         Ok(())

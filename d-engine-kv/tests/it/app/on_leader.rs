@@ -267,6 +267,26 @@ fn an_idempotency_key_belongs_to_its_user_and_lasts_for_a_day() {
 }
 
 #[test]
+fn timers_and_idempotency_keys_keep_up_with_any_number_of_calls_between_two_turns() {
+    const CALLS: usize = 1_500;
+    let mut leader = Leader::new();
+    let mut rows = Vec::new();
+    for round in 0..3 {
+        leader.time_ms += 2 * DAY_MS;
+        let call = |number| {
+            let mut call = AppSubmission::new(format!("at {} {round}/{number} now", leader.time_ms + 1));
+            call.key = Some(format!("{round}/{number}").into());
+            leader.work(Task::Call(call), None)
+        };
+        let entries = leader.execute((0..CALLS).map(call).collect());
+        entries.iter().for_each(|entry| drop(leader.commit(entry).unwrap()));
+        leader.perform(Task::Tidy);
+        rows.push(leader.replica.len());
+    }
+    assert_eq!(rows, [4 * CALLS; 3], "a timer and a key have two rows each");
+}
+
+#[test]
 fn only_the_work_in_which_leaders_keep_dying_is_barred() {
     /// Runs a batch as a new leader, who dies in the second piece of work unless that is barred.
     fn survives(leader: &mut Leader, mut batch: Vec<Work>) -> Option<Vec<KvOutcome>> {

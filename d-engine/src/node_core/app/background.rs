@@ -21,7 +21,7 @@ use crate::util::clock::Clock;
 
 /// The interval at which the leader checks whether a timer is due.
 const TIMER_INTERVAL: Duration = Duration::from_millis(20);
-/// The maximum number of `AppFire` commands in flight.
+/// The maximum number of `AppFire` commands in flight on an idle node. Each write in flight may set a timer, and so adds to it.
 const FIRES_MAX: usize = 16;
 /// The interval at which the leader retries the installation.
 const INSTALL_INTERVAL: Duration = Duration::from_millis(500);
@@ -72,7 +72,7 @@ pub(crate) async fn fire_timers(node: Weak<NodeCore>) {
         };
         let pause = match has_more {
             Ok(true) => {
-                commands = FIRES_MAX.min(commands * 4);
+                commands = (FIRES_MAX + 2 * node.events.writes() / MAX_TIMERS_FIRED).min(commands * 4);
                 continue;
             }
             Err(ClientError::Rejected { why }) => {

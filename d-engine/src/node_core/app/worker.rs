@@ -24,6 +24,8 @@ const ENTRY_BYTES: usize = 128 << 10;
 const ENTRY_TIME: Duration = Duration::from_millis(5);
 /// The time for the timers of one batch, and for its calls.
 const TURN: Duration = Duration::from_millis(50);
+/// A batch has more timers than this only while calls keep adding to the overdue ones. The timers then get several turns.
+const TIMERS_PER_TURN: usize = 1024;
 /// If the calls of a batch turn out to be this slow, the rest of them is submitted again.
 const CALLS_TIME_MAX: Duration = Duration::from_millis(500);
 /// The reserve ends at this multiple of the quota, or earlier if memory or disk space is short.
@@ -109,8 +111,10 @@ impl Worker {
 
     /// Runs a batch, and returns the chain unless it has ended.
     fn run(&self, mut chain: Chain, mut batch: Vec<Work>, thread: &Inside) -> Result<Option<Chain>, Error> {
+        let mut timers_time_max = TURN;
         if let Some(at) = batch.iter().position(|work| matches!(work.task, Task::Tidy)) {
             let timers = chain.executor.due_timers(batch[at].stamp)?;
+            timers_time_max *= (timers.len() / TIMERS_PER_TURN).max(1) as u32;
             let responders = &mut lock(&self.desk).responders;
             if responders.len() != batch.len() {
                 return Ok(None);
@@ -143,7 +147,7 @@ impl Worker {
                 let is_timer = matches!(work.task, Task::Fire(_)) && work.abandoned.is_none();
                 let is_call = matches!(work.task, Task::Call(_)) && work.abandoned.is_none();
                 // A suspect runs alone, and would be cleared if it were skipped.
-                if (is_timer && on_timers >= TURN || is_call && on_calls >= CALLS_TIME_MAX)
+                if (is_timer && on_timers >= timers_time_max || is_call && on_calls >= CALLS_TIME_MAX)
                     && !(is_announced && len == 1)
                 {
                     chain.executor.skip(work);
