@@ -13,7 +13,7 @@ use super::*;
 use crate::NodeConfig;
 use crate::apply::snapshots::{Label, Parts};
 use crate::apply::worker::ApplyWorker;
-use crate::event_loop::Bounds;
+use crate::event_loop::{Bounds, Event, Kind};
 use crate::snapshots::store::SnapshotStore;
 use crate::util::clock::Clock;
 use crate::util::test_hooks::{HookedMachine, MachineHooks};
@@ -100,6 +100,38 @@ fn a_long_tick_is_followed_by_a_whole_interval_without_one() {
     ticks.applied(1);
     assert!(ticks.maybe_tick(Some(&*machine), &events));
     assert_eq!(ticks.wait(), Duration::from_millis(100));
+}
+
+#[tokio::test]
+async fn writes_wait_while_the_log_has_no_room_for_an_expiry() {
+    let machine = d_engine_kv::KvStateMachine::new(d_engine_mem::MemKvStore::new()).unwrap();
+    let grant = KvCommand::LeaseGrant { id: 1, ttl_ms: 100 };
+    machine.apply(vec![Entry::new(1, 1, EntryKind::Command, grant.encode())]).await.unwrap();
+    let clock = Arc::new(WorkClock::default());
+    let events = EventLoop::new(Bounds { calls: 10, bytes: 100, messages: 10 });
+    let (leader, leadership) = watch::channel(Leadership { term: 1, leader: Some(1) });
+    let mut ticks = Ticks::new(1, clock.clone(), leadership);
+    ticks.applied(1);
+    // Returns the number of proposals, and whether a write is admitted.
+    let mut tick = |is_full: bool| {
+        assert!(ticks.maybe_tick(Some(&machine), &events));
+        clock.0.fetch_add(100, Ordering::Relaxed);
+        let mut proposals = Vec::new();
+        events.take_proposals(&mut proposals, 0);
+        let count = proposals.len();
+        for proposal in proposals.into_iter().filter(|_| is_full) {
+            let Event::Propose { reply, .. } = proposal else { panic!("not a proposal") };
+            reply.send(Err(Refusal::Rejected(d_engine_raft::Rejection::Busy)));
+        }
+        assert!(events.admit(Kind::Other, 0).is_ok());
+        (count, events.admit(Kind::Write, 0).is_ok())
+    };
+    let seen = [true, true, true, false, false].map(&mut tick);
+    assert_eq!(seen, [(0, true), (1, true), (1, false), (1, false), (0, true)]);
+
+    assert!((0..20).any(|_| tick(true) == (1, false)));
+    leader.send_replace(Leadership { term: 2, leader: Some(2) });
+    assert_eq!(tick(true), (0, true), "a follower forwards writes");
 }
 
 #[tokio::test]

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use d_engine_core::StateMachine;
-use d_engine_raft::NodeId;
+use d_engine_raft::{NodeId, Rejection};
+use futures_util::FutureExt as _;
 use tokio::sync::watch;
 
-use crate::event_loop::EventLoop;
+use crate::event_loop::{Applied, EventLoop, NotAccepted, Refusal, ReplyReceiver};
 use crate::util::clock::Clock;
 use crate::util::threads::catch;
 use crate::view::Leadership;
@@ -34,11 +36,22 @@ pub(crate) struct Ticks {
     next_extra: Option<Duration>,
     /// When the node counts as idle; `None` if an entry has been applied since the clock was last read.
     idle_at: Option<Duration>,
+    /// The commands of the last regular tick.
+    proposed: Vec<(Bytes, Result<ReplyReceiver<Applied>, NotAccepted>)>,
 }
 
 impl Ticks {
     pub(crate) fn new(node: NodeId, clock: Arc<dyn Clock>, leadership: watch::Receiver<Leadership>) -> Self {
-        Self { node, clock, leadership, applied_term: 0, next: Duration::ZERO, next_extra: None, idle_at: None }
+        Self {
+            node,
+            clock,
+            leadership,
+            applied_term: 0,
+            next: Duration::ZERO,
+            next_extra: None,
+            idle_at: None,
+            proposed: Vec::new(),
+        }
     }
 
     /// How long the apply thread may sleep.
@@ -56,8 +69,8 @@ impl Ticks {
         (self.applied_term, self.idle_at) = (term, None);
     }
 
-    /// Ticks the state machine if the interval has elapsed, and proposes the commands that are due. The state machine
-    /// itself reissues commands that were rejected or lost. Returns whether it got a regular tick.
+    /// Ticks the state machine if the interval has elapsed, and proposes the commands that are due. Writes wait for
+    /// those that an overloaded node rejects, and the state machine reissues any others that are lost. Returns whether it got a regular tick.
     pub(crate) fn maybe_tick(&mut self, machine: Option<&dyn StateMachine>, events: &EventLoop) -> bool {
         let now = self.clock.now();
         let idle_at = *self.idle_at.get_or_insert(now + IDLE_TIME);
@@ -70,23 +83,31 @@ impl Ticks {
         // `None` means that the state machine has failed.
         let Some(machine) = machine else {
             self.next = now + INTERVAL;
+            events.hold_writes(false);
             return false;
         };
         let Leadership { term, leader } = *self.leadership.borrow();
         // Once an entry of this leader's term is applied, so is every committed entry of earlier leaders.
         let leads = leader == Some(self.node) && term == self.applied_term;
+        let mut commands = Vec::new();
+        if is_regular {
+            commands.extend(self.take_crowded_out().filter(|_| leads));
+            // Otherwise, writers that keep the log full could starve the expiry of their own keys.
+            events.hold_writes(!commands.is_empty());
+        }
         // No call changes the replicated state. If a panic stopped this node, it would stop every later leader too.
         let ticked = catch(|| {
             machine.leadership(leads, now);
-            let due = if leads && is_regular { machine.due(now) } else { Vec::new() };
+            let due = if leads && is_regular && commands.is_empty() { machine.due(now) } else { Vec::new() };
             (due, machine.key_value_counts().is_some_and(|counts| counts.has_background_work))
         });
         // The intervals start now. Otherwise, after a tick that outlasts them, every chunk would wait for another tick.
         let now = self.clock.now().max(now);
         match ticked {
             Ok((due, has_background_work)) => {
-                // No caller waits for the replies.
-                due.into_iter().for_each(|command| drop(events.propose_unbounded(command)));
+                for command in commands.into_iter().chain(due) {
+                    self.proposed.push((command.clone(), events.propose_unbounded(command)));
+                }
                 if is_regular {
                     self.next = now + INTERVAL;
                 }
@@ -98,5 +119,14 @@ impl Ticks {
             }
         }
         is_regular
+    }
+
+    /// Returns the commands of the last regular tick that were rejected as busy.
+    fn take_crowded_out(&mut self) -> impl Iterator<Item = Bytes> {
+        self.proposed.drain(..).filter_map(|(command, reply)| {
+            let reply = reply.map(|reply| reply.now_or_never());
+            matches!(reply, Err(NotAccepted::Busy) | Ok(Some(Err(Refusal::Rejected(Rejection::Busy)))))
+                .then_some(command)
+        })
     }
 }

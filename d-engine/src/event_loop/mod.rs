@@ -205,6 +205,7 @@ pub(crate) struct EventLoop {
     bounds: Bounds,
     in_flight: InFlight,
     takes_calls: AtomicBool,
+    holds_writes: AtomicBool,
     messages: AtomicUsize,
     dropped: AtomicUsize,
     journal: Journal,
@@ -220,6 +221,7 @@ impl EventLoop {
             bounds,
             in_flight: InFlight::default(),
             takes_calls: AtomicBool::new(true),
+            holds_writes: AtomicBool::new(false),
             messages: AtomicUsize::new(0),
             dropped: AtomicUsize::new(0),
             journal: Journal::default(),
@@ -244,7 +246,15 @@ impl EventLoop {
 
     /// Admits `count` calls with `bytes` bytes in total.
     pub(crate) fn admit_several(&self, kind: Kind, count: usize, bytes: usize) -> Result<Permit<'_>, NotAccepted> {
+        if kind == Kind::Write && self.holds_writes.load(Ordering::Relaxed) {
+            return Err(NotAccepted::Busy);
+        }
         self.in_flight.admit(kind, count, bytes, &self.bounds)
+    }
+
+    /// Sets whether new writes are rejected as busy, so that the node's own commands find room.
+    pub(crate) fn hold_writes(&self, holds: bool) {
+        self.holds_writes.store(holds, Ordering::Relaxed);
     }
 
     /// The number of calls in flight.
