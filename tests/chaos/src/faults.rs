@@ -266,7 +266,7 @@ impl Cluster {
     }
 
     /// Restarts a node with an empty directory; it waits to be added.
-    fn wipe(&mut self, node: Id) -> Result<(), String> {
+    pub(crate) fn wipe(&mut self, node: Id) -> Result<(), String> {
         self.nodes.processes.wipe(node)?;
         self.nodes.start(node, true, &self.network)
     }

@@ -6,6 +6,7 @@
 //! With `--degraded` the faults include slow and empty nodes, and the cluster must stay available during each one.
 //! With `--memory-mib` the nodes have a memory limit, and the clients are those of the module `bulk`.
 //! With `--large` they hold more data than that limit, and the phases of the module `large` replace the rounds.
+//! With `--steady` the nodes take writes at their highest rate, and the module `steady` checks that no backlog grows.
 //! With `--app` the nodes run a typed application, and the clients are those of the module `app`.
 //! With `--damage` and `--corruptions` the faults are those of the module `damage`; in all other runs, any alarm or repair is false.
 //! With `--backup` points of each round are restored by the module `backup`.
@@ -34,6 +35,7 @@ mod rotation;
 mod schedule;
 mod security;
 mod shim;
+mod steady;
 mod tmpfs;
 mod upgrade;
 mod upkeep;
@@ -147,6 +149,8 @@ struct Arguments {
     memory_mib: Option<u64>,
     #[command(flatten)]
     large: large::Large,
+    #[command(flatten)]
+    steady: steady::Steady,
     /// Prints one JSON object instead of the table
     #[arg(long)]
     json: bool,
@@ -193,6 +197,12 @@ impl Arguments {
             if self.engine.is_empty() { String::new() } else { format!(" --engine {}", self.engine.join(",")) };
         if self.large.is_selected {
             return format!("cargo xtask chaos --seed {seed} {}{memory}{engine}", self.large.flags());
+        }
+        if self.steady.is_selected {
+            return format!(
+                "cargo xtask chaos --seed {seed} --steady --seconds {}{flags}{engine}",
+                self.steady.seconds
+            );
         }
         if let Some(count) = self.corruptions {
             return format!("cargo xtask chaos --seed {seed} --corruptions {count}{engine}");
@@ -323,6 +333,10 @@ async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Re
     if arguments.large.is_selected {
         let engine = arguments.engine.first().map(String::as_str);
         return arguments.large.run(&program, engine, arguments.memory_mib, directory, report).await;
+    }
+    if arguments.steady.is_selected {
+        let engine = arguments.engine.first().map(String::as_str);
+        return arguments.steady.run(&program, engine, arguments.backup, directory, report).await;
     }
     if let Some(count) = arguments.corruptions {
         let trials = Trials { program: &program, engines: &arguments.engine, directory };

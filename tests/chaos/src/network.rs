@@ -5,7 +5,7 @@
 //! this needs no privileges. The node that opened a connection is found by its socket, in /proc, or by its source address if each
 //! node has its own.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -33,6 +33,23 @@ const PIECE_LEN: usize = 4 << 10;
 struct Links {
     cut: Cuts,
     narrow: Cuts,
+    traffic: Traffic,
+}
+
+/// The bytes that each node has received from the others.
+#[derive(Clone, Default)]
+pub(crate) struct Traffic(Arc<Mutex<BTreeMap<Id, u64>>>);
+
+impl Traffic {
+    pub(crate) fn received_by(&self, node: Id) -> u64 {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&node).copied().unwrap_or(0)
+    }
+
+    fn count(&self, (from, to): (Id, Id), bytes: usize) {
+        if from != 0 {
+            *self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(to).or_default() += bytes as u64;
+        }
+    }
 }
 
 pub(crate) struct Network {
@@ -54,6 +71,10 @@ impl Network {
     /// Limits the bandwidth of these directions and restores that of all others.
     pub(crate) fn narrow(&self, narrow: Cuts) {
         self.links.send_modify(|links| links.narrow = narrow);
+    }
+
+    pub(crate) fn traffic(&self) -> Traffic {
+        self.links.borrow().traffic.clone()
     }
 
     /// Sets the process of a node, by which its connections are recognized.
@@ -160,6 +181,7 @@ async fn copy(mut read: OwnedReadHalf, mut write: OwnedWriteHalf, way: (Id, Id),
         if links.wait_for(|links| !links.cut.contains(&way)).await.is_err() {
             return;
         }
+        links.borrow().traffic.count(way, len);
         let is_narrow = links.borrow().narrow.contains(&way);
         for piece in bytes[..len].chunks(if is_narrow { PIECE_LEN } else { len }) {
             if is_narrow {
