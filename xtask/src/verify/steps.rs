@@ -483,6 +483,20 @@ pub(super) const STEPS: &[Step] = &[
             "chaos --json --backup --repair=on --accidents=clock-ahead@leader,killed@all,cloned@all,flipped-state@leader",
         ),
     ),
+    // These replace the binary, so they precede `rocksdb-build`.
+    step(
+        Soak,
+        "chaos-steady",
+        "no backlog grows during three minutes of writes at the highest rate, with a restart and a replacement",
+        Xtask("chaos --json --steady --backup --seed={1+1r} --engine={engine}"),
+    )
+    .with(LIBCLANG),
+    step(
+        Soak,
+        "chaos-steady-local",
+        "the same on redb with local snapshots",
+        Xtask("chaos --json --steady --backup --seed={1+1r} --engine=redb+checkpoints"),
+    ),
     step(
         Backup,
         "backup-lints",
