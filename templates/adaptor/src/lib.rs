@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{BufWriter, ErrorKind, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Mutex;
 
 #[cfg(feature = "d-engine")]
 pub use d_engine;
-use d_engine_core::directory::{FileLock, create_durably};
+use d_engine_core::directory::{FileLock, OpenDirectory, create_durably};
 use d_engine_core::snapshot::{SnapshotHeader, SnapshotReader, SnapshotWriter};
 use d_engine_core::{Backend, BackendOption, BackendOptions, KvStorageEngine, KvStore};
 use d_engine_core::{Bytes, Direction, Error, KeyRange, Result, WriteBatch, WriteOp};
@@ -56,7 +56,7 @@ impl Backend for MyBackend {
 
 /// A key-value store in a directory. A node has one for its log and one for its data.
 pub struct MyStore {
-    dir: PathBuf,
+    dir: OpenDirectory, // a volume that is mounted over the path later receives no writes
     map: Mutex<Map>,
     has_metrics: bool,
     _lock: FileLock,
@@ -79,7 +79,7 @@ impl MyStore {
             marker.sync_all()?;
         }
         Ok(Self {
-            dir: dir.to_owned(),
+            dir: OpenDirectory::at(dir),
             map: Mutex::new(map),
             has_metrics: false,
             _lock: lock,
@@ -138,7 +138,7 @@ impl KvStore for MyStore {
     fn replace_all(&self, sorted: &mut dyn Iterator<Item = Result<Pair>>) -> Result<()> {
         let new = sorted.collect::<Result<_>>()?;
         let mut map = self.map.lock().unwrap();
-        save(&self.dir, &new).map(|()| *map = new)
+        self.dir.within(|dir| save(dir, &new)).map(|()| *map = new)
     }
 
     fn store_metrics(&self) -> Vec<StoreMetric> {
@@ -148,6 +148,6 @@ impl KvStore for MyStore {
     }
 
     fn flush(&self) -> Result<()> {
-        save(&self.dir, &self.map.lock().unwrap())
+        self.dir.within(|dir| save(dir, &self.map.lock().unwrap()))
     }
 }
