@@ -55,6 +55,8 @@ fn rejected(why: &Reason) -> String {
         Reason::Access(why) => why.to_string(),
         // Some of these are temporary, and each says what to do.
         Reason::App(why) => why.to_string(),
+        // These depend on the state of the members, which changes.
+        Reason::Membership(why) => why.to_string(),
         // A retry succeeds once there is room.
         Reason::QuotaExceeded { why } => why.clone(),
         why => format!("{why}; retrying the same request will not help"),
