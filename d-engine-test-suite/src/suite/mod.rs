@@ -127,7 +127,9 @@ fn summarized<S: Suite<B>, B: Sync>(name: &str, module_path: &str, builder: fn()
     let summary = summaries.entry(module_path.to_owned()).or_default();
     summary.add(name, &result);
     if S::laws().iter().all(|law| summary.has(law.name)) {
-        say(&format!("{module_path}: {}{}", summary.totals(), summary.guarantees()));
+        let sample = "\n  D_ENGINE_TEST_SUITE_QUICK is set, so the laws tried only a sample of their cases";
+        let caveat = if crate::model::is_quick() { sample } else { "" };
+        say(&format!("{module_path}: {}{}{caveat}", summary.totals(), summary.guarantees()));
     }
     result
 }
