@@ -12,6 +12,8 @@ use d_engine_core::{Error, KeyValueCounts, Result};
 /// How long a figure that may be too high holds a job back. It doubles with each failed attempt.
 const PATIENCE: Duration = Duration::from_secs(60);
 const DOUBLINGS_MAX: u32 = 5;
+/// A job that would free space is attempted unless its estimate exceeds the room by this factor.
+const DOUBT_FACTOR: u64 = 4;
 /// After a failure, a job rests for this multiple of the attempt's duration, unless the volume shows that there is more room.
 const REST_FACTOR: u32 = 20;
 /// An attempt that fails within this time has written little.
@@ -57,6 +59,8 @@ pub(crate) struct Size {
     pub(crate) expected: u64,
     /// With less room than this, an attempt is pointless.
     pub(crate) least: u64,
+    /// The job frees no space, so an attempt against the figures is likely to fill the disk for nothing.
+    pub(crate) frees_nothing: bool,
 }
 
 impl Budget {
@@ -66,7 +70,10 @@ impl Budget {
             self.waiting_since = None;
             return Ok(());
         };
-        let doublings = self.failure.as_ref().map_or(0, |failure| failure.earlier.min(DOUBLINGS_MAX));
+        let doublings = match demands.iter().any(|demand| demand.size.frees_nothing) {
+            true => DOUBLINGS_MAX,
+            false => self.failure.as_ref().map_or(0, |failure| failure.earlier.min(DOUBLINGS_MAX)),
+        };
         let has_waited = now >= *self.waiting_since.get_or_insert(now) + PATIENCE * (1 << doublings);
         let has_rested = self.failure.as_ref().is_none_or(|failure| now >= failure.rests_until);
         let may_fit =
@@ -144,7 +151,17 @@ impl Size {
         // The counts include an overhead per key, which the file does not have. In memory, it grows with the values.
         let overhead = counts.memory_bytes.map_or(64, |bytes| (bytes / counts.keys.max(1) / 4).clamp(90, 400));
         let expected = data.saturating_sub(counts.keys.saturating_mul(overhead));
-        Self { data, expected, least: expected.saturating_sub(counts.history_bytes) / 4 }
+        Self {
+            data,
+            expected,
+            least: expected.saturating_sub(counts.history_bytes) / DOUBT_FACTOR,
+            frees_nothing: false,
+        }
+    }
+
+    /// The same for a copy that only a peer, an archive or a backup needs. Its estimate gets no benefit of the doubt.
+    pub(crate) fn on_demand(self) -> Self {
+        Self { least: self.least * DOUBT_FACTOR, frees_nothing: true, ..self }
     }
 }
 
@@ -157,7 +174,7 @@ mod tests {
     fn demand(data_mib: u64, free_mib: u64) -> Demand {
         let data = data_mib << 20;
         let volume = Some(Volume { total: 1 << 40, free: free_mib << 20 });
-        Demand { dir: "kv".into(), volume, size: Size { data, expected: data, least: data / 4 } }
+        Demand { dir: "kv".into(), volume, size: Size { data, expected: data, least: data / 4, frees_nothing: false } }
     }
 
     #[test]
@@ -205,6 +222,22 @@ mod tests {
         };
         assert_eq!(attempts(90), [1, 2, 4, 8, 16, 32, 64, 96]);
         assert!(attempts(20).is_empty());
+    }
+
+    #[test]
+    fn a_copy_on_demand_is_not_attempted_against_its_estimate_and_rarely_after_a_failure() {
+        let start = Instant::now();
+        let attempts = |free| {
+            let mut budget = Budget::default();
+            let copy = || Demand { size: demand(100, free).size.on_demand(), ..demand(100, free) };
+            let is_attempted = |minute: &u32| {
+                let now = start + 60 * *minute * SECOND;
+                budget.admit("copying", &[copy()], now).map(|()| budget.note_failure(copy(), now, now)).is_ok()
+            };
+            (0..100).filter(is_attempted).collect::<Vec<_>>()
+        };
+        assert!(attempts(90).is_empty());
+        assert_eq!(attempts(110), [0, 32, 64, 96]);
     }
 
     #[test]

@@ -108,12 +108,15 @@ impl SnapshotStore {
             Job::Build(size) => vec![own(size)],
             Job::Rewrite { dir, size } => vec![of_store(dir, size)],
             Job::Install { file_bytes, store_bytes, store_dir } => {
-                let mut file = own(Size { data: file_bytes, expected: file_bytes, least: file_bytes });
+                let mut file =
+                    own(Size { data: file_bytes, expected: file_bytes, least: file_bytes, ..Size::default() });
                 if let Some(volume) = &mut file.volume {
                     volume.free = volume.free.saturating_add(self.received_bytes());
                 }
                 match store_dir.filter(|dir| device(dir) != device(self.volume_dir())) {
-                    Some(dir) => vec![file, of_store(dir, Size { data: file_bytes, expected: store_bytes, least: 0 })],
+                    Some(dir) => {
+                        vec![file, of_store(dir, Size { data: file_bytes, expected: store_bytes, ..Size::default() })]
+                    }
                     None => {
                         file.size.expected = file_bytes.saturating_add(store_bytes);
                         vec![file]
