@@ -105,6 +105,8 @@ pub(crate) struct Unlisted {
     pub(crate) id_origin: IdOrigin,
     /// A file, variable or flag has set `snapshot.entries`, possibly to its default.
     pub(crate) sets_snapshot_entries: bool,
+    /// The same for `snapshot.max_entries_behind`.
+    pub(crate) sets_max_entries_behind: bool,
     #[cfg(feature = "server")]
     pub(crate) network: Option<Network>,
 }

@@ -313,16 +313,16 @@ impl Applier {
                 is_state_intact = false;
                 Err(if let Error::Io { doing, source } = error { Error::refused(doing, source) } else { error })
             }
-            Ok(()) => Ok(Ok(())),
+            Ok(confirmation) => Ok(Ok(confirmation)),
         };
         self.is_installing.store(true, Ordering::SeqCst);
-        let ok = match retry_while_short("installing a snapshot", events, || is_over(&queue), install) {
-            Ok(Ok(())) => true,
+        let confirmation = match retry_while_short("installing a snapshot", events, || is_over(&queue), install) {
+            Ok(Ok(confirmation)) => Some(confirmation),
             // Waiting here would keep the node from voting, and from accepting a smaller snapshot. It refuses the next offers instead.
             Ok(Err(error)) => {
                 tracing::warn!(%error, "a received snapshot does not fit; keeping the previous state");
                 self.snapshots.store.discard(last_included, false);
-                false
+                None
             }
             Err(error) if error.severity() == Severity::Retryable => {
                 self.gave_up = true;
@@ -338,9 +338,10 @@ impl Applier {
             Err(error) => {
                 tracing::error!(%error, "failed to install a received snapshot; keeping the previous state");
                 self.snapshots.store.discard(last_included, false);
-                false
+                None
             }
         };
+        let ok = confirmation.is_some();
         // It stays set after a fatal error, which may have left the state half replaced.
         self.is_installing.store(false, Ordering::SeqCst);
         if ok {
@@ -352,6 +353,10 @@ impl Applier {
             self.release_reads();
         }
         events.report(Input::SnapshotInstalled { last_included, ok });
+        // Any earlier, the consensus core could reject the leader's next message, and be sent another snapshot.
+        if let Some(confirmation) = confirmation {
+            confirmation.send();
+        }
     }
 
     fn fail(&mut self, why: String) {

@@ -243,7 +243,8 @@ sections! {
         kept: usize = 2, PLAIN.from(1);
         /// Maximum number of snapshotted entries retained in the log so that lagging replicas can catch up.
         ///
-        /// A replica that is further behind receives a snapshot instead.
+        /// A replica that is further behind receives a snapshot instead. If this key is not set, or the replica has just received a
+        /// snapshot, only the size of the log limits what is retained.
         max_entries_behind: u64 = 1 << 20;
         /// Maximum rate at which a snapshot is sent to one replica.
         ///

@@ -202,6 +202,7 @@ impl Loader {
             self.config.unlisted.id_origin = IdOrigin::Set;
         }
         self.config.unlisted.sets_snapshot_entries = self.places.contains_key("snapshot.entries");
+        self.config.unlisted.sets_max_entries_behind = self.places.contains_key("snapshot.max_entries_behind");
         self.config.clear_implicit_id();
         for (name, why) in self.config.problems(&self.unread) {
             let related = key(&name).map(Key::related).unwrap_or_default();

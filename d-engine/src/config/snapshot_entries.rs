@@ -1,4 +1,4 @@
-//! The default of `snapshot.entries`, which follows the size of the state.
+//! The defaults of the two snapshot settings that count entries. Both give way to sizes in bytes.
 
 use super::{NodeConfig, SnapshotSection};
 
@@ -9,6 +9,12 @@ impl NodeConfig {
     /// Whether `snapshot.entries` was left at its default.
     pub(crate) fn scales_snapshot_entries(&self) -> bool {
         !self.unlisted.sets_snapshot_entries && self.snapshot.entries == SnapshotSection::default().entries
+    }
+
+    /// The value of `snapshot.max_entries_behind`, unless it was left at its default.
+    pub(crate) fn chosen_max_entries_behind(&self) -> Option<u64> {
+        let is_default = |max: &u64| *max == SnapshotSection::default().max_entries_behind;
+        Some(self.snapshot.max_entries_behind).filter(|max| self.unlisted.sets_max_entries_behind || !is_default(max))
     }
 }
 

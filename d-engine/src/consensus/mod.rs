@@ -9,9 +9,9 @@ mod remote_results;
 mod round_trips;
 mod stall;
 mod status_age;
+mod transfers;
 mod write_tracing;
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -22,7 +22,6 @@ use d_engine_raft::{
     Answer, Body, Command, Driver, Event as CoreEvent, Input, Message, NodeId, Rejection, SnapshotTask,
 };
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use crate::apply::ApplyJob;
@@ -39,8 +38,6 @@ use crate::metrics::Work;
 use crate::snapshots::store::SnapshotStore;
 use crate::space::intake::Intake;
 use crate::transport::Transport;
-use crate::transport::retries::Retries;
-use crate::transport::snapshots::Sending;
 use crate::util::clock::Clock;
 use crate::util::trace;
 use crate::view::{Stall, View};
@@ -49,6 +46,7 @@ use remote_results::RemoteResults;
 use round_trips::RoundTrips;
 use stall::StallDetector;
 use status_age::{STATUS_AGE_MAX, StatusAge};
+use transfers::Transfers;
 use write_tracing::TracedWrites;
 
 /// How long the loop's end waits for a read of the log before it says so.
@@ -77,12 +75,6 @@ pub(crate) struct Parts {
     pub(crate) adds_data: fn(&Bytes) -> bool,
 }
 
-struct SendingTask {
-    task: JoinHandle<()>,
-    /// See [`Sending::responded`].
-    responded: Arc<Notify>,
-}
-
 pub(crate) struct Consensus {
     parts: Parts,
     events: Vec<Event>,
@@ -94,9 +86,7 @@ pub(crate) struct Consensus {
     has_committed: bool,
     sends: Vec<(NodeId, Message)>,
     log_reads: Vec<JoinHandle<()>>,
-    /// The snapshot transfers in flight, one per replica.
-    sendings: BTreeMap<NodeId, SendingTask>,
-    snapshot_retries: BTreeMap<NodeId, Arc<Mutex<Retries>>>,
+    transfers: Transfers,
     /// The hold that the core was last given.
     retain_from: Option<u64>,
     pruning: Pruning,
@@ -127,8 +117,7 @@ impl Consensus {
             has_committed: false,
             sends: Vec::new(),
             log_reads: Vec::new(),
-            sendings: BTreeMap::new(),
-            snapshot_retries: BTreeMap::new(),
+            transfers: Transfers::default(),
             retain_from: None,
             pruning: Pruning::default(),
             status_age: StatusAge::new(),
@@ -194,7 +183,9 @@ impl Consensus {
                     CoreEvent::Input(Input::Persisted { seq }) => self.parts.writer.persisted(*seq),
                     CoreEvent::Input(Input::Receiving { from }) => self.stalls.receiving(*from),
                     // The purge must respect a hold that was taken a moment ago.
-                    CoreEvent::Input(Input::SnapshotMade { .. } | Input::PurgeDamaged { .. }) => self.review_holds(),
+                    CoreEvent::Input(Input::SnapshotMade { .. } | Input::Purge { .. } | Input::PurgeDamaged { .. }) => {
+                        self.review_holds()
+                    }
                     _ => {}
                 }
                 return Some(*event);
@@ -234,10 +225,8 @@ impl Consensus {
         {
             tracing::debug!(from, "ignored an attempt to bootstrap, because a cluster exists");
         } else {
-            if let Some(sending) = self.sendings.get(&from)
-                && matches!(message.body, Body::AppendReply(_))
-            {
-                sending.responded.notify_one();
+            if matches!(message.body, Body::AppendReply(_)) {
+                self.transfers.responded(from);
             }
             self.intake.limit(&mut message, &self.parts.view.space, self.parts.core.unapplied_bytes());
             return Some(Input::Message { from, message }.into());
@@ -339,10 +328,11 @@ impl Consensus {
     }
 
     fn publish(&mut self) {
-        let Parts { core, clock, view, transport, events, applied, .. } = &self.parts;
+        let Parts { core, clock, view, transport, events, applied, tokio, .. } = &self.parts;
         let now = clock.now();
         let status = core.status(now);
         self.status_age.show(core);
+        self.transfers.review(&status, tokio);
         self.round_trips.maybe_ask(&status, now, &mut self.sends);
         if events.writes() > 0 {
             self.remote_results.maybe_ask(&status, now, &mut self.sends);
@@ -369,7 +359,8 @@ impl Consensus {
 
     /// Passes the lowest hold to the core, and starts measuring the held entries if necessary.
     fn review_holds(&mut self) {
-        let from = self.parts.view.holds.review(self.parts.view.node());
+        let view = &self.parts.view;
+        let from = view.holds.review(view.node()).into_iter().chain(view.transfers.held_from()).min();
         if std::mem::replace(&mut self.retain_from, from) != from {
             self.handle(self.parts.clock.now(), Input::Retain { from }.into());
         }
@@ -447,35 +438,7 @@ impl Consensus {
         match task {
             SnapshotTask::Install { last_included } => self.jobs.push(ApplyJob::Install { last_included }),
             SnapshotTask::Discard { last_included } => self.jobs.push(ApplyJob::Discard { last_included }),
-            SnapshotTask::Send { to, session, term } => self.send_snapshot(to, session, term),
-        }
-    }
-
-    /// Sends the newest snapshot on the application's runtime, and cancels an older transfer to the same replica.
-    fn send_snapshot(&mut self, to: NodeId, session: u64, term: u64) {
-        let Parts { events, view, transport, snapshots, transfer_bytes_per_s, tokio, work, .. } = &self.parts;
-        let responded = Arc::new(Notify::new());
-        let sending = Sending {
-            node: view.node(),
-            to,
-            term,
-            bytes_per_s: *transfer_bytes_per_s,
-            store: Arc::clone(snapshots),
-            transport: Arc::clone(transport),
-            view: Arc::clone(view),
-            events: Arc::clone(events),
-            work: Arc::clone(work),
-            retries: Arc::clone(self.snapshot_retries.entry(to).or_default()),
-            responded: Arc::clone(&responded),
-        };
-        let events = Arc::clone(events);
-        let task = tokio.spawn(async move {
-            let installed = sending.run().await;
-            events.report(Input::SnapshotSent { to, session, installed });
-        });
-        self.sendings.retain(|_, sending| !sending.task.is_finished());
-        if let Some(older) = self.sendings.insert(to, SendingTask { task, responded }) {
-            older.task.abort();
+            SnapshotTask::Send { to, session, term } => self.transfers.start(&self.parts, to, session, term),
         }
     }
 
@@ -523,7 +486,7 @@ impl LoopBody for Consensus {
         writer.queue().close();
         applying.queue().close();
         // What has arrived stays with the receivers, for the next leader's transfer.
-        self.sendings.values().for_each(|sending| sending.task.abort());
+        self.transfers.end_all();
         if let Err(error) = events.journal().lineage.close(&view.status()) {
             tracing::debug!(%error, "cannot record the committed history");
         }

@@ -3,7 +3,7 @@
 //! Peers, archives and backups see only this sequence. A node never stores it in that form.
 
 use std::fs::File;
-use std::io::{self, Read, Seek as _, SeekFrom, Write as _};
+use std::io::{self, BufReader, Read, Seek as _, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use d_engine_core::snapshot::manifest::Manifest;
@@ -127,6 +127,31 @@ impl Unpacker {
         Self { len, head: Vec::new(), manifest: None, pending: Vec::new().into_iter(), current: None }
     }
 
+    /// Continues with the files in `root`, which follow the manifest `head`. Copies the bytes so far to `arrived`, and counts them.
+    pub(crate) fn resume(len: u64, head: &[u8], root: &Path, arrived: &mut impl Write) -> Result<(Self, u64)> {
+        let mut unpacker = Self::new(len);
+        unpacker.expect(Manifest::decode(head)?)?;
+        arrived.write_all(head)?;
+        let mut done = head.len() as u64;
+        // A file is fsynced before the next one is created, so only the last one needs to stay open.
+        while unpacker.current.as_ref().is_none_or(|(_, lacking)| *lacking == 0)
+            && let Some((name, len)) = unpacker.pending.as_slice().first()
+            && root.join(name).exists()
+        {
+            let (file, found) = reopen(&root.join(name), *len, arrived)?;
+            unpacker.current = Some((file, len - found));
+            unpacker.pending.next();
+            done += found;
+        }
+        unpacker.advance(root)?;
+        Ok((unpacker, done))
+    }
+
+    /// The manifest, once all of it has arrived.
+    pub(crate) fn manifest(&self) -> Option<&Manifest> {
+        self.manifest.as_ref()
+    }
+
     /// Unpacks all of `input` into the empty directory `root`.
     pub(crate) fn unpack(mut self, mut input: impl Read, root: &Path) -> Result<()> {
         let mut bytes = Vec::new();
@@ -171,17 +196,20 @@ impl Unpacker {
         if self.head.len() < self.head_len()? {
             return Ok(taken);
         }
-        let manifest = Manifest::decode(&std::mem::take(&mut self.head))?;
+        let head = std::mem::take(&mut self.head);
+        for path in self.expect(Manifest::decode(&head)?)?.directories().map(|name| root.join(name)) {
+            create_dir(&path).map_err(io_error("creating", &path))?;
+        }
+        Ok(taken)
+    }
+
+    fn expect(&mut self, manifest: Manifest) -> Result<&Manifest> {
         if manifest.sequence_len() != self.len {
             let listed = manifest.sequence_len();
             return Err(Error::corrupt(format!("the snapshot's manifest lists {listed} bytes, expected {}", self.len)));
         }
-        for path in manifest.directories().map(|name| root.join(name)) {
-            create_dir(&path).map_err(io_error("creating", &path))?;
-        }
         self.pending = manifest.files().map(|(name, len)| (name.to_owned(), len)).collect::<Vec<_>>().into_iter();
-        self.manifest = Some(manifest);
-        Ok(taken)
+        Ok(self.manifest.insert(manifest))
     }
 
     fn head_len(&self) -> Result<usize> {
@@ -202,6 +230,17 @@ impl Unpacker {
         }
         Ok(())
     }
+}
+
+/// Opens a partly written file of `len` bytes at its end. Copies its contents to `arrived`, and returns their length.
+pub(super) fn reopen(path: &Path, len: u64, arrived: &mut impl Write) -> Result<(Steady<File>, u64)> {
+    let file = File::options().read(true).write(true).open(path).map_err(io_error("opening", path))?;
+    let mut contents = BufReader::with_capacity(STEP_BYTES as usize, &file);
+    let found = io::copy(&mut contents, arrived).map_err(io_error("reading", path))?;
+    if found > len {
+        return Err(Error::corrupt(format!("{} is {found} bytes long, expected at most {len}", path.display())));
+    }
+    Ok((Steady::new(file), found))
 }
 
 /// Makes the names in `root` and its subdirectories durable.

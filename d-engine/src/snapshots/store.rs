@@ -4,7 +4,8 @@
 //!
 //! | name | what it is | after a crash |
 //! |---|---|---|
-//! | `building`, `receiving` | unfinished | removed |
+//! | `building` | unfinished | removed |
+//! | `receiving` | partly received | kept, so that the transfer can resume |
 //! | `installing` | received, verified and marked for installation | startup resumes the installation |
 //! | `INDEX-TERM` | a snapshot of this node's state; the newest ones are kept | kept |
 //! | `replaced` | a snapshot that makes way for another one of the same entry | put back if that one is missing |
@@ -26,7 +27,7 @@ pub(crate) mod volatile;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError, Weak};
 use std::time::{Duration, Instant};
 
@@ -35,6 +36,7 @@ use tokio::sync::oneshot;
 
 use files::DATA;
 pub(crate) use files::Record;
+pub(crate) use local::RESUME_PERIOD;
 use place::Place;
 use receiving::Receiving;
 
@@ -65,6 +67,8 @@ pub(crate) struct SnapshotStore {
     renaming: Mutex<()>,
     /// Beside the shelf, because a chunk is written under this lock.
     receiving: Mutex<Event>,
+    /// The last index of the snapshot in `receiving`, or 0. It changes under that lock.
+    partial_index: AtomicU64,
     place: Place,
     budgets: room::Budgets,
     is_loading: AtomicBool,
@@ -77,9 +81,16 @@ pub(crate) struct SnapshotStore {
 /// A portable snapshot that stays readable until this is dropped.
 pub(crate) struct Opened {
     pub(crate) record: Arc<Record>,
-    pub(crate) sequence: Sequence,
+    sequence: Mutex<Sequence>,
     /// The files of a directory are opened one after another, so the store must keep them.
     _reader: Option<Arc<Reader>>,
+}
+
+impl Opened {
+    /// Reads exactly `len` bytes. Blocks.
+    pub(crate) fn read_at(&self, offset: u64, len: usize) -> Result<Vec<u8>> {
+        lock(&self.sequence).read_at(offset, len)
+    }
 }
 
 /// See [`SnapshotStore::begin_loading`].
@@ -144,14 +155,28 @@ struct Marked {
 #[derive(Default)]
 struct Event {
     current: Option<Receiving>,
+    /// The snapshot that an earlier run has partly received. Its files are read only if the transfer resumes.
+    inherited: Option<Record>,
     turns: u64,
 }
 
 /// What becomes of a received snapshot: whether this node holds its state then. Without an answer it stays open.
 pub(crate) type Receipt = oneshot::Receiver<bool>;
 
+/// The pending response to the sender of a snapshot that has been installed.
+pub(crate) struct Confirmation(Option<oneshot::Sender<bool>>);
+
+impl Confirmation {
+    pub(crate) fn send(self) {
+        if let Some(receipt) = self.0 {
+            // A sender that has gone asks again.
+            let _ = receipt.send(true);
+        }
+    }
+}
+
 impl SnapshotStore {
-    /// Reads what is in `dir`, which need not exist; unfinished builds and transfers are removed. Snapshots of another
+    /// Reads what is in `dir`, which need not exist; unfinished builds are removed. Snapshots of another
     /// cluster than `cluster` (0: none yet) are left alone and do not count.
     ///
     /// # Errors
@@ -172,9 +197,14 @@ impl SnapshotStore {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
             entries => entries.map_err(io_error("listing", dir))?,
         };
+        let mut inherited = None;
         for path in entries {
             match path.file_name().and_then(|name| name.to_str()) {
-                Some(BUILDING | RECEIVING | REPLACED) => place.remove(&path)?,
+                Some(BUILDING | REPLACED) => place.remove(&path)?,
+                Some(RECEIVING) => match Record::load(&path) {
+                    Ok(record) if cluster != 0 && record.metadata.cluster == cluster => inherited = Some(record),
+                    _ => place.remove(&path)?,
+                },
                 Some(name) if name.starts_with(DISCARDED) => place.remove(&path)?,
                 Some(INSTALLING) => match Record::load(&path)? {
                     // Without a cluster, the start discards the snapshot.
@@ -191,7 +221,10 @@ impl SnapshotStore {
         // Best effort, because another user may own the directory.
         #[cfg(unix)]
         let _ = d_engine_core::directory::make_private(dir);
-        Ok(Self::new(dir.to_path_buf(), false, kept_max, shelf, place))
+        let store = Self::new(dir.to_path_buf(), false, kept_max, shelf, place);
+        store.note_partial(inherited.as_ref());
+        lock(&store.receiving).inherited = inherited;
+        Ok(store)
     }
 
     /// An empty store that goes with the node.
@@ -207,6 +240,7 @@ impl SnapshotStore {
             shelf: Mutex::new(shelf),
             renaming: Mutex::default(),
             receiving: Mutex::default(),
+            partial_index: AtomicU64::new(0),
             place,
             budgets: room::Budgets::default(),
             is_loading: AtomicBool::new(false),
@@ -241,14 +275,14 @@ impl SnapshotStore {
         let dir = self.dir_of(record.at());
         if !record.metadata.is_directory {
             drop(shelf);
-            let sequence = self.place.with(&dir, |dir| record.sequence(dir))?;
+            let sequence = Mutex::new(self.place.with(&dir, |dir| record.sequence(dir))?);
             return Ok(Some(Opened { record, sequence, _reader: None }));
         }
         let reader = Arc::new(Reader { _store: Arc::clone(self) });
         shelf.readers.retain(|(_, reader)| reader.strong_count() > 0);
         shelf.readers.push((record.at(), Arc::downgrade(&reader)));
         drop((shelf, renaming));
-        Ok(Some(Opened { sequence: record.sequence(&dir)?, record, _reader: Some(reader) }))
+        Ok(Some(Opened { sequence: Mutex::new(record.sequence(&dir)?), record, _reader: Some(reader) }))
     }
 
     /// Index of the entry that is the configuration of a snapshot; 0: not known.
@@ -342,12 +376,19 @@ impl SnapshotStore {
         let mut inbound = self.lock_for_offer()?;
         inbound.turns += 1;
         let turn = inbound.turns;
+        let dir = self.dir.join(RECEIVING);
+        if inbound.inherited.take().is_some_and(|inherited| inherited.is_same_file(&record)) {
+            inbound.current = Receiving::resume(&self.place, dir.clone(), record.clone(), turn)
+                .inspect_err(|error| tracing::info!(%error, "cannot resume the transfer of a snapshot; starting over"))
+                .ok();
+        }
         match &mut inbound.current {
             Some(current) if current.record.is_same_file(&record) => current.turn = turn,
             current => {
                 // Its file is removed even if the new transfer is refused.
                 *current = None;
-                *current = Some(Receiving::begin(&self.place, self.dir.join(RECEIVING), record, turn)?);
+                self.note_partial(Some(&record));
+                *current = Some(Receiving::begin(&self.place, dir, record, turn)?);
             }
         }
         let written = inbound.current.as_ref().map_or(0, |current| current.written);
@@ -374,18 +415,33 @@ impl SnapshotStore {
         let written = current.write(&self.place, turn, offset, chunk);
         if matches!(&written, Err(error) if !matches!(error, Error::Invalid { .. })) {
             // Part of the chunk may be in the file, and what a failed sync has lost no later one brings back: begin anew.
-            inbound.current = None;
             // The part that has arrived may be what fills the disk. If it stays, the next transfer removes it.
-            let _ = self.place.remove(&self.dir.join(RECEIVING));
+            let _ = self.remove_partial(&mut inbound);
         }
         written
     }
 
-    /// How much of the snapshot that is received has arrived, and how long it is.
-    pub(crate) fn received(&self) -> Option<(u64, u64)> {
-        // Where a chunk is just being written, the next question finds the answer.
-        let inbound = self.receiving.try_lock().ok()?;
-        inbound.current.as_ref().map(|current| (current.written, current.record.metadata.size))
+    /// The last index of the snapshot that has partly arrived, if there is one. This does not block.
+    pub(crate) fn partial_index(&self) -> Option<u64> {
+        Some(self.partial_index.load(Ordering::Relaxed)).filter(|index| *index > 0)
+    }
+
+    fn note_partial(&self, record: Option<&Record>) {
+        self.partial_index.store(record.map_or(0, |record| record.at().index), Ordering::Relaxed);
+    }
+
+    /// Removes what has arrived of the snapshot up to `index`, unless another one has taken its place.
+    pub(crate) fn discard_partial(&self, index: u64) -> Result<()> {
+        let mut inbound = lock(&self.receiving);
+        if self.partial_index() == Some(index) { self.remove_partial(&mut inbound) } else { Ok(()) }
+    }
+
+    fn remove_partial(&self, inbound: &mut Event) -> Result<()> {
+        inbound.current = None;
+        inbound.inherited = None;
+        self.place.remove(&self.dir.join(RECEIVING))?;
+        self.note_partial(None);
+        Ok(())
     }
 
     /// The last chunk has arrived: verifies the file and marks it as being installed, durably.
@@ -394,7 +450,8 @@ impl SnapshotStore {
         let Some(current) = inbound.current.take_if(|current| current.turn == turn) else {
             return Err(Error::invalid("another sender has taken over the transfer of this snapshot"));
         };
-        let record = Arc::new(current.verify(&self.place)?);
+        // After a failed fsync, the files must not be resumed. If they stay, the next transfer removes them.
+        let record = Arc::new(current.verify(&self.place).inspect_err(|_| drop(self.remove_partial(&mut inbound)))?);
         let _renaming = lock(&self.renaming);
         if self.marked().is_some() {
             return Err(Error::invalid("another snapshot is being installed"));
@@ -404,6 +461,7 @@ impl SnapshotStore {
         self.place
             .rename(&self.dir.join(RECEIVING), &self.dir.join(INSTALLING))
             .map_err(io_error("marking", &self.dir))?;
+        self.note_partial(None);
         self.place.sync()?;
         let (receipt, outcome) = oneshot::channel();
         lock(&self.shelf).marked = Some(Marked::new(Arc::clone(&record), Some(receipt)));
@@ -420,11 +478,14 @@ impl SnapshotStore {
     /// Removes a received snapshot. `has_state`: this node holds its state all the same.
     pub(crate) fn discard(&self, at: LogId, has_state: bool) {
         let _renaming = lock(&self.renaming);
-        let Some(mut marked) = lock(&self.shelf).marked.take_if(|marked| marked.record.at() == at) else { return };
+        let Some(marked) = lock(&self.shelf).marked.take_if(|marked| marked.record.at() == at) else { return };
         if let Err(error) = self.remove_atomically(INSTALLING) {
             tracing::warn!(%error, "failed to remove a snapshot that is no longer needed");
         }
-        marked.answer(has_state);
+        if let Some(receipt) = marked.receipt {
+            // A sender that has gone asks again.
+            let _ = receipt.send(has_state);
+        }
     }
 
     /// Until the guard is dropped, the state machine is loading the marked snapshot, and a read may block its thread.
@@ -438,12 +499,13 @@ impl SnapshotStore {
     }
 
     /// The state machine holds the marked snapshot, durably.
-    pub(crate) fn installed(&self, at: LogId) {
+    pub(crate) fn installed(&self, at: LogId) -> Confirmation {
         let mut shelf = lock(&self.shelf);
-        if let Some(marked) = shelf.marked.as_mut().filter(|marked| marked.record.at() == at) {
+        let marked = shelf.marked.as_mut().filter(|marked| marked.record.at() == at);
+        Confirmation(marked.and_then(|marked| {
             marked.is_installed = true;
-            marked.answer(true);
-        }
+            marked.receipt.take()
+        }))
     }
 
     /// The node has ended: senders that wait for the installation of a snapshot get no answer.
@@ -490,13 +552,6 @@ impl SnapshotStore {
 impl Marked {
     fn new(record: Arc<Record>, receipt: Option<oneshot::Sender<bool>>) -> Self {
         Self { record, is_installed: false, is_purged: false, receipt }
-    }
-
-    fn answer(&mut self, has_state: bool) {
-        if let Some(receipt) = self.receipt.take() {
-            // A sender that has gone asks again.
-            let _ = receipt.send(has_state);
-        }
     }
 }
 

@@ -1,17 +1,22 @@
-//! Paces the retries of snapshot transfers to one replica, and the warnings about them.
+//! What the attempts to send a snapshot to one replica have in common: the snapshot to resume, and the pace of retries and warnings.
 //!
 //! The consensus core retries at the next heartbeat. For a receiver that keeps failing, that would flood this node's log.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_api::{FailureKind, SnapshotOffer};
 use tokio::time::Instant;
+
+use crate::snapshots::store::{Opened, RESUME_PERIOD};
 
 /// Bounds the extra time that a receiver waits once it has recovered.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a refused offer stands in for a new snapshot. After that, the state may have shrunk enough to fit.
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(5 * 60);
+/// A build that fails only briefly is not worth an election.
+const BUILD_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The failures since the last successful transfer.
 #[derive(Default)]
@@ -24,6 +29,24 @@ pub(crate) struct Retries {
     pub(super) has_begun: bool,
     /// The latest offer for which the replica had no room, and its time.
     pub(super) refused: Option<(SnapshotOffer, Instant)>,
+    /// It outlasts a success, because an older version confirms an installation before it accepts the following entries.
+    pub(crate) begun: Option<Begun>,
+    /// Held while the replica has yet to get all bytes of a snapshot that it was offered.
+    pub(super) unfinished: Option<Arc<()>>,
+    build_fails_since: Option<Instant>,
+}
+
+/// The snapshot that the replica has accepted. It stays open, so that newer ones do not make the transfer start over.
+pub(crate) struct Begun {
+    pub(super) snapshot: Arc<Opened>,
+    pub(super) advanced_at: Instant,
+}
+
+impl Begun {
+    /// Whether the replica may still return for it, and could then continue with a log that is purged up to `purged`.
+    pub(crate) fn may_resume(&self, purged: u64, now: Instant) -> bool {
+        purged <= self.snapshot.record.at().index && now < self.advanced_at + RESUME_PERIOD
+    }
 }
 
 impl Retries {
@@ -35,7 +58,10 @@ impl Retries {
                 self.has_begun = true;
             }
             // The released protocol carries a refusal only as text.
-            Err(why) if FailureKind::of_text(why) == FailureKind::DiskFull => self.refused = Some((offer, now)),
+            Err(why) if FailureKind::of_text(why) == FailureKind::DiskFull => {
+                self.refused = Some((offer, now));
+                self.begun = None;
+            }
             Err(_) => {}
         }
     }
@@ -43,6 +69,16 @@ impl Retries {
     /// The offer that the replica must accept before another snapshot is built for it.
     pub(super) fn refused_offer(&self, now: Instant) -> Option<SnapshotOffer> {
         self.refused.clone().filter(|(_, at)| now < *at + REFUSAL_LIFETIME).map(|(offer, _)| offer)
+    }
+
+    /// Records the outcome of a build for the replica, and returns whether builds keep failing.
+    pub(super) fn note_build(&mut self, has_failed: bool, now: Instant) -> bool {
+        self.build_fails_since = has_failed.then(|| self.build_fails_since.unwrap_or(now));
+        self.build_fails_since.is_some_and(|since| now >= since + BUILD_PATIENCE)
+    }
+
+    pub(super) fn succeed(&mut self) {
+        *self = Self { begun: self.begun.take(), ..Self::default() };
     }
 
     /// Records a failure, and returns whether to warn about it.

@@ -1,9 +1,8 @@
 //! Sends this node's snapshot to a replica that needs it, or to a client that saves it.
 //!
-//! Only one chunk is in memory at a time, and it is read on tokio's blocking pool. Dropping the future cancels a
-//! transfer, and the next transfer of the same snapshot resumes from what has arrived. If the snapshot is damaged,
-//! missing or local, the node takes a new one as soon as the replica responds and has room. It also does so if that costs less than the
-//! replica's replay of the later entries.
+//! Only one chunk is in memory at a time, and it is read on tokio's blocking pool. Dropping the future cancels an attempt, and the next
+//! one resumes the same snapshot. Otherwise the newest one is sent. If that is damaged, missing or local, the node takes a new one as soon
+//! as the replica responds and has room. It also does so if that costs less than the replica's replay of the later entries.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -24,7 +23,7 @@ use crate::metrics::Work;
 use crate::snapshots::store::progress::Progress;
 use crate::snapshots::store::{Opened, Record, SnapshotStore};
 use crate::transport::Transport;
-use crate::transport::retries::Retries;
+use crate::transport::retries::{Begun, Retries};
 use crate::util::sync::lock;
 use crate::util::threads::spawn_blocking;
 use crate::view::View;
@@ -39,7 +38,7 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// After that it continues, and responds to the next offers with what it is doing.
 const INSTALL_BYTES_PER_S_MIN: u64 = 256 << 10;
 
-/// One transfer to a replica.
+/// One attempt to send a snapshot to a replica.
 pub(crate) struct Sending {
     pub(crate) node: NodeId,
     pub(crate) to: NodeId,
@@ -51,41 +50,22 @@ pub(crate) struct Sending {
     /// Receives the request for a new snapshot.
     pub(crate) events: Arc<EventLoop>,
     pub(crate) work: Arc<Work>,
-    /// Shared by successive transfers to this replica.
+    /// Shared by successive attempts for this replica.
     pub(crate) retries: Arc<Mutex<Retries>>,
     /// Notified when the replica responds to a heartbeat.
     pub(crate) responded: Arc<Notify>,
 }
 
-/// Why a snapshot was not sent.
-struct NotSent {
-    why: String,
-    /// The file may be the cause.
-    is_file_suspect: bool,
-}
-
-impl From<String> for NotSent {
-    fn from(why: String) -> Self {
-        Self { why, is_file_suspect: false }
-    }
-}
-
-fn suspect(why: String) -> NotSent {
-    NotSent { why, is_file_suspect: true }
-}
-
 impl Sending {
-    /// Sends the newest snapshot. Returns its last entry if the replica holds that state afterwards.
+    /// Returns the last entry of the snapshot if the replica holds that state afterwards.
     pub(crate) async fn run(self) -> Option<LogId> {
         let (to, not_before) = (self.to, lock(&self.retries).not_before);
         if let Some(time) = not_before {
             tokio::time::sleep_until(time).await;
         }
-        let result = self.attempt().await;
-        self.view.note_transfer(to, None);
-        match result {
+        match self.attempt().await {
             Ok(installed) => {
-                *lock(&self.retries) = Retries::default();
+                lock(&self.retries).succeed();
                 installed
             }
             Err(why) => {
@@ -98,27 +78,42 @@ impl Sending {
         }
     }
 
-    /// Sends the newest snapshot without verifying it. If that fails because of the snapshot, sends one that has replaced it.
     async fn attempt(&self) -> Result<Option<LogId>, String> {
-        self.maybe_refresh().await?;
-        let failed = match open_newest(&self.store).await {
-            Ok(opened) => {
-                let record = Arc::clone(&opened.record);
-                match self.send(opened).await {
-                    Err(NotSent { why, is_file_suspect: true }) => Some((record, why)),
-                    sent => return sent.map_err(|not_sent| not_sent.why),
-                }
+        let begun = lock(&self.retries).begun.as_ref().map(|begun| Arc::clone(&begun.snapshot));
+        if let Some(snapshot) = begun {
+            let answer = self.offer(&snapshot.record).await?;
+            let starts_over = matches!(&answer, SnapshotAnswer::Accepted(sink) if sink.offset() == 0);
+            if !starts_over || self.store.newest().is_some_and(|newest| Arc::ptr_eq(&newest, &snapshot.record)) {
+                return self.send(snapshot, answer).await;
             }
-            Err(_) => None,
-        };
+            lock(&self.retries).begun = None;
+        }
+        if !self.is_needed() {
+            return Ok(None);
+        }
+        let snapshot = Arc::new(self.choose().await?);
+        let answer = self.offer(&snapshot.record).await?;
+        self.send(snapshot, answer).await
+    }
+
+    /// Whether the replica still lacks purged entries. A heartbeat may show that only its acknowledgements were lost.
+    fn is_needed(&self) -> bool {
+        let status = self.view.status();
+        !status.peers.iter().any(|peer| peer.node == self.to && peer.matched >= status.purged.index)
+    }
+
+    /// Opens the newest snapshot without verifying it, or takes one if there is none to send.
+    async fn choose(&self) -> Result<Opened, String> {
+        self.maybe_refresh().await?;
+        if let Ok(opened) = open_newest(&self.store).await {
+            return Ok(opened);
+        }
         self.wait_for_response().await?;
         self.repeat_refused_offer().await?;
-        let _portable = self.store.demand_portable();
-        let opened = open_portable(&self.store, || self.request_snapshot(Freshness::Any), |why| why).await?;
-        match failed {
-            Some((record, why)) if Arc::ptr_eq(&record, &opened.record) => Err(why),
-            _ => self.send(opened).await.map_err(|not_sent| not_sent.why),
-        }
+        let built = open_portable(&self.store, || self.request_snapshot(Freshness::Any), |why| why).await;
+        let keeps_failing = lock(&self.retries).note_build(built.is_err(), Instant::now());
+        self.view.transfers.note_build(self.term, keeps_failing);
+        built
     }
 
     /// Replaces a stale snapshot before the first transfer. If that fails, the old one is sent.
@@ -168,37 +163,71 @@ impl Sending {
         })
     }
 
-    async fn send(&self, opened: Opened) -> Result<Option<LogId>, NotSent> {
-        let record = Arc::clone(&opened.record);
-        let Record { metadata, digest, .. } = Record::clone(&record);
-        let total = metadata.size;
+    async fn offer(&self, record: &Record) -> Result<SnapshotAnswer, String> {
+        let Record { metadata, digest, .. } = record.clone();
         let offer = SnapshotOffer { from: self.node, term: self.term, metadata, digest };
         let answer = self.transport.offer_snapshot(self.to, offer.clone()).await;
-        lock(&self.retries).note_offer(offer, &answer, Instant::now());
-        self.store.note_unfinished_transfer(!matches!(answer, Ok(SnapshotAnswer::Held(_))));
-        let mut sink = match answer? {
+        let mut retries = lock(&self.retries);
+        retries.note_offer(offer, &answer, Instant::now());
+        retries.unfinished = Some(self.store.expect_resumption());
+        if retries.refused.is_some() {
+            self.view.transfers.note_refusal(self.to);
+        }
+        answer
+    }
+
+    async fn send(&self, snapshot: Arc<Opened>, answer: SnapshotAnswer) -> Result<Option<LogId>, String> {
+        let mut sink = match answer {
             SnapshotAnswer::Held(id) => return Ok(Some(id)),
             SnapshotAnswer::Accepted(sink) => sink,
         };
-        // If a local snapshot replaced this one now, an interrupted transfer could not resume.
+        // Further replicas can share the snapshot, unless a local one replaces it.
         let _portable = self.store.demand_portable();
-        let mut chunks = Chunks::new(opened, sink.offset().min(total), total, self.bytes_per_s);
-        let first = chunks.offset;
-        tracing::info!(node = self.node, to = self.to, index = record.at().index, total, first, "sending a snapshot");
+        let (node, to) = (self.node, self.to);
+        let index = snapshot.record.at().index;
+        let total = snapshot.record.metadata.size;
+        let first = sink.offset().min(total);
+        tracing::info!(node, to, index, total, first, "sending a snapshot");
+        let running = self.view.transfers.begin_sending(to, index, TransferProgress { done: first, total });
+        let mut chunks = Chunks::new(Arc::clone(&snapshot), first, self.bytes_per_s);
         loop {
             let done = chunks.offset;
-            self.view.note_transfer(self.to, Some(TransferProgress { done, total }));
-            let Some(chunk) = chunks.next().await.map_err(suspect)? else { break };
-            within(CHUNK_TIMEOUT, self.to, "accepted any data", sink.write(done, chunk)).await??;
+            running.advance_to(done);
+            lock(&self.retries).begun = Some(Begun { snapshot: Arc::clone(&snapshot), advanced_at: Instant::now() });
+            let chunk = match chunks.next().await {
+                Ok(Some(chunk)) => chunk,
+                Ok(None) => break,
+                Err(why) => {
+                    lock(&self.retries).begun = None;
+                    return Err(self.suspect_file(why).await);
+                }
+            };
+            if !self.is_needed() {
+                tracing::info!(node, to, "stopped sending a snapshot, because the follower can catch up from the log");
+                return Ok(None);
+            }
+            within(CHUNK_TIMEOUT, to, "accepted any data", sink.write(done, chunk)).await??;
         }
-        self.store.note_unfinished_transfer(false);
+        lock(&self.retries).unfinished = None;
         // The receiver verifies what has arrived.
         let limit = CHUNK_TIMEOUT + Duration::from_secs(total / INSTALL_BYTES_PER_S_MIN);
-        let installed = within(limit, self.to, "installed the snapshot", sink.finish()).await?.map_err(suspect)?;
+        let finished = within(limit, to, "installed the snapshot", sink.finish()).await?;
+        drop(running);
+        let installed = match finished {
+            Ok(installed) => installed,
+            Err(why) => return Err(self.suspect_file(why).await),
+        };
         self.work.snapshots_sent.add(1);
-        let (node, to, index) = (self.node, self.to, record.at().index);
         self.view.events.note(format!("node {node} sent a snapshot up to entry {index} to node {to}"));
         Ok(installed)
+    }
+
+    /// Verifies the newest snapshot after a failure that it may have caused. If it is damaged, the next attempt takes a new one.
+    async fn suspect_file(&self, why: String) -> String {
+        match on_store(&self.store, SnapshotStore::check_newest).await {
+            Ok(_) => why,
+            Err(error) => format!("{why}; the snapshot could not be verified: {error}"),
+        }
     }
 }
 
@@ -233,38 +262,33 @@ async fn open_newest(store: &Arc<SnapshotStore>) -> Result<Opened, String> {
 
 /// A snapshot, read chunk by chunk, no faster than `bytes_per_s`.
 struct Chunks {
-    /// Away while it is read.
-    opened: Option<Opened>,
+    snapshot: Arc<Opened>,
     first: u64,
     offset: u64,
-    size: u64,
     bytes_per_s: u64,
     since: Instant,
 }
 
 impl Chunks {
-    fn new(opened: Opened, first: u64, size: u64, bytes_per_s: u64) -> Self {
-        Self { opened: Some(opened), first, offset: first, size, bytes_per_s, since: Instant::now() }
+    fn new(snapshot: Arc<Opened>, first: u64, bytes_per_s: u64) -> Self {
+        Self { snapshot, first, offset: first, bytes_per_s, since: Instant::now() }
     }
 
-    /// Waits for the time of the next chunk; `None` at the end. Not to be called again after an error, nor after its future was
-    /// dropped.
+    /// Waits for the time of the next chunk; `None` at the end.
     async fn next(&mut self) -> Result<Option<Bytes>, String> {
-        if self.offset >= self.size {
+        let size = self.snapshot.record.metadata.size;
+        if self.offset >= size {
             return Ok(None);
         }
         let due = Duration::from_secs_f64((self.offset - self.first) as f64 / self.bytes_per_s.max(1) as f64);
         tokio::time::sleep_until(self.since + due).await;
-        let mut opened = self.opened.take().ok_or("the snapshot is no longer open")?;
+        let snapshot = Arc::clone(&self.snapshot);
         let offset = self.offset;
-        let len = (self.size - offset).min(SNAPSHOT_CHUNK_LEN_MAX as u64) as usize;
+        let len = (size - offset).min(SNAPSHOT_CHUNK_LEN_MAX as u64) as usize;
         let read = move || {
-            let read = opened.sequence.read_at(offset, len);
-            read.map(|chunk| (chunk, opened))
-                .map_err(|error| format!("reading the snapshot at offset {offset}: {error}"))
+            snapshot.read_at(offset, len).map_err(|error| format!("reading the snapshot at offset {offset}: {error}"))
         };
-        let (chunk, opened) = blocking(read).await?;
-        self.opened = Some(opened);
+        let chunk = blocking(read).await?;
         self.offset += chunk.len() as u64;
         Ok(Some(chunk.into()))
     }
@@ -311,7 +335,7 @@ impl SnapshotSource for Source {
 /// A node's snapshot for a client that keeps it, no faster than `bytes_per_s`.
 pub(crate) fn source(node: NodeId, names: PartNames, opened: Opened, bytes_per_s: u64) -> Box<dyn SnapshotSource> {
     let Record { metadata, digest, .. } = Record::clone(&opened.record);
-    let chunks = Chunks::new(opened, 0, metadata.size, bytes_per_s);
+    let chunks = Chunks::new(Arc::new(opened), 0, bytes_per_s);
     Box::new(Source { head: SnapshotHead { node, metadata, digest }, names, chunks })
 }
 

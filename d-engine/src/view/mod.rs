@@ -8,15 +8,15 @@ pub(crate) mod log;
 mod maintenance;
 pub(crate) mod promotions;
 mod stall;
+pub(crate) mod transfers;
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use d_engine_api::Hello;
 use d_engine_api::metrics::Total;
-use d_engine_api::{Hello, TransferProgress};
 use d_engine_raft::{NodeId, Role, Status, Witness};
 use tokio::sync::watch;
 
@@ -30,6 +30,7 @@ use log::SharedLog;
 pub(crate) use maintenance::Maintenance;
 use promotions::Promotions;
 pub(crate) use stall::Stall;
+use transfers::Transfers;
 
 /// The current term and leader, as seen by one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -66,8 +67,7 @@ pub(crate) struct View {
     hello: watch::Sender<Hello>,
     /// How often another leader than before has become known.
     pub(crate) leader_changes: Total,
-    /// Snapshots on their way to replicas.
-    transfers: Mutex<BTreeMap<NodeId, TransferProgress>>,
+    pub(crate) transfers: Transfers,
     /// What has happened lately.
     pub(crate) events: Events,
 }
@@ -98,7 +98,7 @@ impl View {
             check_thread: Mutex::default(),
             unreadable_state: watch::Sender::new(None),
             leader_changes: Total::default(),
-            transfers: Mutex::default(),
+            transfers: Transfers::default(),
         }
     }
 
@@ -178,19 +178,6 @@ impl View {
     /// The node has accepted a snapshot that ends at `index`, so it has to catch up.
     pub(crate) fn note_incoming_snapshot(&self, index: u64) {
         lock(&self.catch_up).note_snapshot(index);
-    }
-
-    /// How far a snapshot to `to` is; `None`: none is on its way.
-    pub(crate) fn note_transfer(&self, to: NodeId, progress: Option<TransferProgress>) {
-        let mut transfers = lock(&self.transfers);
-        match progress {
-            Some(progress) => transfers.insert(to, progress),
-            None => transfers.remove(&to),
-        };
-    }
-
-    pub(crate) fn transfer_to(&self, to: NodeId) -> Option<TransferProgress> {
-        lock(&self.transfers).get(&to).copied()
     }
 
     pub(crate) fn status(&self) -> Status {

@@ -9,12 +9,12 @@ use super::Snapshots;
 use super::label::{Label, Labels};
 use crate::apply::last_applied::install_snapshot;
 use crate::apply::state_files::installs_in_place;
-use crate::snapshots::store::Configuration;
+use crate::snapshots::store::{Configuration, Confirmation};
 use crate::util::clock::milliseconds;
 
 impl Snapshots {
     /// Loads the received snapshot that is marked for installation into the state machine. The caller excludes flushes.
-    pub(crate) fn install(&mut self, at: LogId) -> Result<(), Error> {
+    pub(crate) fn install(&mut self, at: LogId) -> Result<Confirmation, Error> {
         let marked = self.store.marked().filter(|(record, _)| record.at() == at);
         let (record, path) =
             marked.ok_or_else(|| Error::invalid(format!("no snapshot for entry {at} has been received")))?;
@@ -29,7 +29,7 @@ impl Snapshots {
             let _loading = is_in_place.then(|| self.store.begin_loading());
             self.runtime.block_on(install_snapshot(&*self.machine, &metadata, path))
         })?;
-        self.store.installed(at);
+        let confirmation = self.store.installed(at);
         let installing_ms = milliseconds(begun.elapsed());
         tracing::info!(node = self.node, index = at.index, installing_ms, "the received snapshot is installed");
         // A received snapshot does not record the index of its configuration, so use its last included index.
@@ -37,6 +37,6 @@ impl Snapshots {
         self.labels = Labels::new(Label { at, configuration: Some(Arc::new(configuration)) });
         self.note_snapshot(at, record.metadata.size);
         self.files.note_portable_bytes(record.metadata.size);
-        Ok(())
+        Ok(confirmation)
     }
 }

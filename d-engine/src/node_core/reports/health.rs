@@ -1,5 +1,6 @@
 //! Whether the node can serve, for probes and load balancers.
 
+use d_engine_api::TransferProgress;
 use d_engine_api::admission::AccessState;
 use d_engine_raft::PeerStatus;
 
@@ -36,13 +37,19 @@ impl NodeCore {
     /// How the node is catching up, if it is. The text follows the node's name.
     pub(crate) fn catching_up(&self) -> Option<String> {
         let behind = self.view.check_caught_up(self.applied(), self.clock.now(), self.config.stall_limit())?;
-        Some(match self.snapshots.received() {
-            Some((done, total)) => {
-                format!("is catching up: it has received {}% of a snapshot", done * 100 / total.max(1))
-            }
-            None if self.snapshots.is_loading() => "is catching up: it is installing a snapshot".to_owned(),
+        let is_installing = || self.snapshots.marked().is_some_and(|(record, _)| record.at().index > self.applied());
+        Some(match self.receiving() {
+            Some(progress) => progress,
+            None if is_installing() => "is catching up: it is installing a snapshot".to_owned(),
             None => format!("is catching up: it is {behind} {} behind", if behind == 1 { "entry" } else { "entries" }),
         })
+    }
+
+    /// The progress of the transfer to this node, while one runs. The text follows the node's name.
+    pub(super) fn receiving(&self) -> Option<String> {
+        let term = self.view.leadership().borrow().term;
+        let TransferProgress { done, total } = self.view.transfers.incoming(term)?;
+        Some(format!("is catching up: it has received {}% of a snapshot", done * 100 / total.max(1)))
     }
 
     /// Whether a follower of this leader can be counted on: it responds, and stores the entries that it lacks.

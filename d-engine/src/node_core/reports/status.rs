@@ -1,11 +1,12 @@
 //! Builds a node's status.
 
-use d_engine_api::{FailureKind, MemberStatus, NodeStatus, TransferProgress};
+use d_engine_api::{FailureKind, MemberStatus, NodeStatus};
 use d_engine_core::{Member, MemberKind};
 use d_engine_raft::{NodeId, Role, Status};
 
 use crate::node_core::{NodeCore, RETRY_INTERVAL};
 use crate::util::clock::milliseconds;
+use crate::view::Stall;
 
 /// Between two looks at a status that is older than an answer.
 const LOOK: std::time::Duration = std::time::Duration::from_millis(5);
@@ -76,7 +77,7 @@ impl NodeCore {
             sync_micros_p99: syncs.map(|(_, p99)| micros(p99)),
             purged: status.purged.index,
             snapshot: self.snapshots.newest().map(|record| record.at().index),
-            receiving: self.snapshots.received().map(|(done, total)| TransferProgress { done, total }),
+            receiving: self.view.transfers.incoming(status.term),
         }
     }
 
@@ -166,7 +167,10 @@ impl NodeCore {
 
     /// Why this node is not making progress, if it is not.
     pub(crate) fn stall(&self) -> Option<String> {
-        self.view.stall().map(|stall| format!("node {} {stall}", self.id()))
+        let stall = self.view.stall()?;
+        // A node applies nothing for as long as a transfer takes.
+        let receiving = self.receiving().filter(|_| stall == Stall::Replication);
+        Some(format!("node {} {}", self.id(), receiving.unwrap_or_else(|| stall.to_string())))
     }
 
     /// Why this node stays out of elections, and what would end that, if its log is in doubt.
@@ -215,7 +219,7 @@ impl NodeCore {
             matched: peer.map(|peer| peer.matched),
             silent_for_ms: peer.and_then(|peer| peer.silent_for).map(milliseconds),
             incarnation: member.incarnation,
-            snapshot: self.view.transfer_to(member.node),
+            snapshot: self.view.transfers.to(member.node),
         }
     }
 }

@@ -6,7 +6,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use d_engine_api::admission::Forward;
-use d_engine_api::{ClientError, Result, SnapshotAnswer, SnapshotOffer, SnapshotSink, SnapshotSource};
+use d_engine_api::{
+    ClientError, Result, SnapshotAnswer, SnapshotOffer, SnapshotSink, SnapshotSource, TransferProgress,
+};
 use d_engine_core::{KvCommand, LogId, SnapshotMetadata};
 use d_engine_raft::{Input, NodeId, Rejection};
 use tokio::time::{Instant, timeout_at};
@@ -20,13 +22,20 @@ use crate::snapshots::store::{Record, SnapshotStore};
 use crate::transport::Attempt;
 use crate::transport::snapshots::{on_store, open_portable, source};
 use crate::util::clock::milliseconds;
+use crate::view::transfers::Running;
 
 /// How long a node waits before it refuses a snapshot that does not fit. An older leader offers it again at its next heartbeat.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 impl NodeCore {
-    /// Makes a snapshot of the state and waits until it is durable; gives its last entry.
+    /// Takes a snapshot in order to purge the log, which is then no longer kept for a follower that is down.
     pub(crate) async fn snapshot(&self) -> Result<LogId> {
+        self.view.transfers.release(self.applied());
+        self.take_snapshot().await
+    }
+
+    /// Makes a snapshot of the state and waits until it is durable; gives its last entry.
+    async fn take_snapshot(&self) -> Result<LogId> {
         let _permit = self.serving()?.admit(Kind::Other, 0)?;
         let request = self.serving()?.snapshot()?;
         let reply = self.snapshots.progress.wait(request, Progress::hang).await.map_err(ClientError::unavailable)?;
@@ -52,7 +61,7 @@ impl NodeCore {
             self.propose_until(nothing, Forward::ToLeader, self.deadline()).await?;
             self.confirm_read(false).await?;
         }
-        let opened = open_portable(&self.snapshots, || self.snapshot(), ClientError::unavailable).await?;
+        let opened = open_portable(&self.snapshots, || self.take_snapshot(), ClientError::unavailable).await?;
         Ok(source(self.id(), self.names.clone(), opened, self.config.snapshot.transfer_bytes_per_s))
     }
 
@@ -70,12 +79,32 @@ impl NodeCore {
         if !is_heard {
             return Err(format!("node {} has not received a heartbeat from node {from} in term {term}", self.id()));
         }
+        self.check_sender(from, term)?;
         self.view.note_incoming_snapshot(at.index);
         let (offered, record) = (metadata.clone(), Record::portable(metadata, digest));
         let job = self.make_room_for(&offered).await?;
         let (turn, offset) = on_store(&self.snapshots, |store| store.begin_receiving(record)).await?;
+        let running = self.view.transfers.begin_receiving(term, TransferProgress { done: offset, total: offered.size });
         let (node, since) = (Arc::clone(self), Instant::now());
-        Ok(SnapshotAnswer::Accepted(Box::new(Receiver { node, from, offered, term, turn, offset, since, job })))
+        Ok(SnapshotAnswer::Accepted(Box::new(Receiver {
+            node,
+            from,
+            offered,
+            term,
+            turn,
+            offset,
+            since,
+            job,
+            running,
+        })))
+    }
+
+    /// Refuses a deposed leader, whose snapshot the consensus core would discard.
+    fn check_sender(&self, from: NodeId, term: u64) -> Result<(), String> {
+        match self.view.leadership().borrow().term {
+            current if current > term => Err(format!("node {from} led in term {term}, but the term is now {current}")),
+            _ => Ok(()),
+        }
     }
 
     /// An offer has its own connection, so it can overtake the heartbeat that would show this node to be ahead of its leader.
@@ -132,6 +161,7 @@ struct Receiver {
     /// When it was accepted.
     since: Instant,
     job: Job,
+    running: Running,
 }
 
 #[async_trait]
@@ -141,7 +171,9 @@ impl SnapshotSink for Receiver {
     }
 
     async fn write(&mut self, offset: u64, chunk: Bytes) -> Result<(), String> {
-        let Self { turn, since, .. } = *self;
+        let Self { from, term, turn, since, .. } = *self;
+        self.node.check_sender(from, term)?;
+        let end = offset.saturating_add(chunk.len() as u64);
         let job = self.job.clone();
         let receive = move |store: &SnapshotStore| {
             let received = store.receive(turn, offset, &chunk);
@@ -150,11 +182,13 @@ impl SnapshotSink for Receiver {
             }
             received
         };
-        on_store(&self.node.snapshots, receive).await
+        on_store(&self.node.snapshots, receive).await?;
+        self.running.advance_to(end);
+        Ok(())
     }
 
     async fn finish(self: Box<Self>) -> Result<Option<LogId>, String> {
-        let Self { node, from, offered, term, turn, offset, since, .. } = *self;
+        let Self { node, from, offered, term, turn, offset, since, running, .. } = *self;
         let arriving_ms = milliseconds(since.elapsed());
         // Marking and reporting are one step, which no dropped future interrupts: the sender may go while the file is verified, and
         // a mark that was not reported would stand in the way of every later snapshot.
@@ -176,6 +210,7 @@ impl SnapshotSink for Receiver {
             Ok((last_included, receipt))
         };
         let (last_included, receipt) = on_store(&store, mark).await?;
+        drop(running);
         // Without an answer the node has ended.
         Ok(receipt.await.unwrap_or(false).then_some(last_included))
     }

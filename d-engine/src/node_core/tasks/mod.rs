@@ -6,6 +6,7 @@ pub(crate) mod checks;
 mod handover;
 mod lineage;
 pub(crate) mod membership;
+mod partial_snapshot;
 mod quota;
 pub(crate) mod revision_bump;
 mod runtime;
@@ -73,6 +74,7 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
     let ((sizes, restored), covered) = (log_sizes, node.snapshots.newest_index());
     node.spawn(log_limit::measure_restored(Arc::clone(&node.view), Arc::clone(&sizes), covered + 1, restored));
     node.spawn(log_limit::enforce(rounds(), Arc::clone(&sizes), covered));
+    node.spawn(partial_snapshot::watch(rounds()));
     if let Some(dir) = &dir {
         node.spawn(space::watch(node, dir.clone()));
         node.spawn(space::relief::run(rounds(), dir.clone(), sizes));

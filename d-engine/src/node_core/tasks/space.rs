@@ -1,5 +1,6 @@
 //! Publishes the measurements of the free disk space. [`crate::space`] says what follows from them.
 
+mod followers;
 pub(super) mod log_limit;
 pub(super) mod quorum;
 pub(super) mod relief;

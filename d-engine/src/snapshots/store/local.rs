@@ -19,14 +19,14 @@ const OBSOLETE_AGE_MAX: Duration = Duration::from_secs(10 * 60);
 /// How long a portable snapshot is kept for further peers and clients.
 const REUSE_PERIOD: Duration = Duration::from_secs(30);
 /// How long it is kept for an interrupted transfer.
-const RESUME_PERIOD: Duration = Duration::from_secs(10 * 60);
+pub(crate) const RESUME_PERIOD: Duration = Duration::from_secs(10 * 60);
 
 /// The reasons to have a portable snapshot.
 #[derive(Default)]
 pub(super) struct Demand {
     guards: Arc<()>,
     is_state_damaged: AtomicBool,
-    is_transfer_unfinished: AtomicBool,
+    unfinished_transfers: Arc<()>,
     keeps_no_copy: AtomicBool,
 }
 
@@ -49,9 +49,9 @@ impl SnapshotStore {
         self.demand.is_state_damaged.load(Ordering::Relaxed)
     }
 
-    /// Records whether the latest transfer to a peer was refused or has bytes left to send.
-    pub(crate) fn note_unfinished_transfer(&self, is_unfinished: bool) {
-        self.demand.is_transfer_unfinished.store(is_unfinished, Ordering::Relaxed);
+    /// Until the guard is dropped, a portable snapshot is kept longer, because a peer has refused it or lacks a part of it.
+    pub(crate) fn expect_resumption(&self) -> Arc<()> {
+        Arc::clone(&self.demand.unfinished_transfers)
     }
 
     /// Declares that portable snapshots are built only on demand, so that none is kept as a spare.
@@ -59,7 +59,7 @@ impl SnapshotStore {
         self.demand.keeps_no_copy.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn keeps_no_copy(&self) -> bool {
+    pub(crate) fn keeps_no_copy(&self) -> bool {
         self.demand.keeps_no_copy.load(Ordering::Relaxed)
     }
 
@@ -74,7 +74,7 @@ impl SnapshotStore {
         let Some((newest, older)) = shelf.kept.split_last() else { return false };
         match newest.kind {
             Kind::Portable => {
-                let may_resume = self.demand.is_transfer_unfinished.load(Ordering::Relaxed);
+                let may_resume = Arc::strong_count(&self.demand.unfinished_transfers) > 1;
                 let period = if may_resume { RESUME_PERIOD } else { REUSE_PERIOD };
                 takes_local && undemanded_for >= period && !shelf.is_being_read(newest.at())
             }

@@ -1,18 +1,18 @@
 //! Receives a snapshot: writes it chunk by chunk, verifies all of it, and only then marks it for installation.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use d_engine_core::snapshot::{ChecksumWriter, Steady};
 use d_engine_core::{Error, Result};
 
-use super::files::{self, FILES, Record};
+use super::files::{self, DATA, FILES, Record};
 use super::place::Place;
-use crate::snapshots::sequence::Unpacker;
+use crate::snapshots::sequence::{Unpacker, reopen};
 use crate::util::fs::{create, create_dir, io_error};
 
-/// What has arrived of one snapshot. It stays when its sender goes, so that the next one may go on; a restart forgets it.
+/// What has arrived of one snapshot. It stays when its sender goes, so that the next one may go on.
 pub(super) struct Receiving {
     dir: PathBuf,
     pub(super) output: Output,
@@ -34,6 +34,8 @@ impl Receiving {
         let output = place.with(&dir, |dir| {
             files::remove(dir)?;
             create_dir(dir).map_err(io_error("making", dir))?;
+            // Tells a later run which snapshot the files belong to.
+            files::save(dir, &record)?;
             let path = record.path_in(dir);
             if record.metadata.is_directory {
                 create_dir(&path).map_err(io_error("creating", &path))?;
@@ -43,6 +45,22 @@ impl Receiving {
         })?;
         let sum = ChecksumWriter::new(io::sink());
         Ok(Self { dir, output, record, written: 0, sum, turn })
+    }
+
+    /// Continues after the bytes that an earlier run has left. They are hashed as they are now, so what a crash has garbled is noticed.
+    pub(super) fn resume(place: &Place, dir: PathBuf, record: Record, turn: u64) -> Result<Self> {
+        let size = record.metadata.size;
+        let mut sum = ChecksumWriter::new(io::sink());
+        let (output, written) = place.with(&dir, |dir| {
+            let path = dir.join(DATA);
+            if record.metadata.is_directory {
+                let manifest = fs::read(&path).map_err(io_error("reading", &path))?;
+                let (unpacker, written) = Unpacker::resume(size, &manifest, &dir.join(FILES), &mut sum)?;
+                return Ok((Output::Directory(unpacker), written));
+            }
+            reopen(&path, size, &mut sum).map(|(file, written)| (Output::File(file), written))
+        })?;
+        Ok(Self { dir, output, record, written, sum, turn })
     }
 
     /// Appends a chunk, which must begin where the last one ended.
@@ -60,14 +78,18 @@ impl Receiving {
         }
         match &mut self.output {
             Output::File(file) => file.write_all(chunk).map_err(io_error("writing", &self.dir))?,
-            Output::Directory(unpacker) => place.with(&self.dir.join(FILES), |root| unpacker.write(root, chunk))?,
+            Output::Directory(unpacker) => place.with(&self.dir, |dir| {
+                let had_manifest = unpacker.manifest().is_some();
+                unpacker.write(&dir.join(FILES), chunk)?;
+                unpacker.manifest().filter(|_| !had_manifest).map_or(Ok(()), |it| files::save_manifest(dir, it))
+            })?,
         }
         self.sum.write_all(chunk)?;
         self.written = end;
         Ok(())
     }
 
-    /// Verifies that every byte has arrived as announced, and makes file and metadata durable. Another file is removed.
+    /// Verifies that every byte has arrived as announced, and makes file and metadata durable.
     pub(super) fn verify(self, place: &Place) -> Result<Record> {
         let Self { dir, output, record, written, sum, .. } = self;
         let (_, digest) = sum.finish();
@@ -84,7 +106,6 @@ impl Receiving {
             Output::Directory(_) => written,
         };
         if (digest, size) != (record.digest, record.metadata.size) {
-            place.remove(&dir)?;
             return Err(Error::corrupt(format!(
                 "the snapshot received for entry {} is {written} bytes with SHA-256 {digest}, \
                  expected {} bytes with SHA-256 {}",

@@ -83,14 +83,49 @@ fn applying_and_purging_do_not_wait_for_a_hung_rename() {
 }
 
 #[test]
-fn an_interrupted_build_or_transfer_leaves_nothing() {
+fn an_interrupted_build_leaves_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(dir.path(), 1, CLUSTER).unwrap();
     fs::write(store.begin_build().unwrap().join("half"), b"x").unwrap();
-    store.begin_receiving(offer(b"abc", LogId::new(1, 9))).unwrap();
-    let store = reopen(store);
-    assert_eq!(fs::read_dir(&store.dir).unwrap().count(), 0);
-    assert!(store.received().is_none());
+    assert_eq!(fs::read_dir(&reopen(store).dir).unwrap().count(), 0);
+}
+
+/// A store that has been restarted after it received `abc` of `abcdef`.
+fn with_partial(dir: &Path) -> (SnapshotStore, Record) {
+    let store = SnapshotStore::open(dir, 1, CLUSTER).unwrap();
+    let record = offer(b"abcdef", LogId::new(1, 9));
+    let (turn, _) = store.begin_receiving(record.clone()).unwrap();
+    store.receive(turn, 0, b"abc").unwrap();
+    (reopen(store), record)
+}
+
+#[test]
+fn a_transfer_resumes_after_a_restart_and_what_a_crash_has_garbled_is_never_installed() {
+    for (left, offset, is_marked) in [("abc", 3, true), ("a", 1, true), ("abcdefg", 0, true), ("a\0\0", 3, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, record) = with_partial(dir.path());
+        fs::write(dir.path().join(RECEIVING).join(DATA), left).unwrap();
+        let (turn, found) = store.begin_receiving(record).unwrap();
+        assert_eq!(found, offset, "{left:?}");
+        store.receive(turn, offset, &b"abcdef"[offset as usize..]).unwrap();
+        assert_eq!(store.mark_received(turn).is_ok(), is_marked, "{left:?}");
+        assert!(store.partial_index().is_none() && !dir.path().join(RECEIVING).exists());
+    }
+}
+
+#[test]
+fn a_partial_snapshot_gives_way_to_another_snapshot_or_cluster_and_can_be_discarded() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, _) = with_partial(dir.path());
+    assert_eq!(store.begin_receiving(offer(b"abcdef", LogId::new(1, 10))).unwrap().1, 0);
+    store.discard_partial(9).unwrap();
+    assert_eq!(store.partial_index(), Some(10));
+    store.discard_partial(10).unwrap();
+    assert!(store.partial_index().is_none() && entries(dir.path()).unwrap().is_empty());
+
+    assert_eq!(with_partial(dir.path()).0.partial_index(), Some(9));
+    SnapshotStore::open(dir.path(), 1, CLUSTER + 1).unwrap();
+    assert!(entries(dir.path()).unwrap().is_empty());
 }
 
 #[test]
@@ -159,7 +194,9 @@ fn a_mark_goes_once_the_machine_and_the_log_have_followed() {
     let (_, mut receipt) = store.mark_received(turn).unwrap();
     store.purged(LogId::new(1, 20));
     assert!(store.marked().is_some(), "a purge before the machine has it says nothing");
-    store.installed(at);
+    let confirmation = store.installed(at);
+    assert!(receipt.try_recv().is_err(), "the consensus core does not know yet");
+    confirmation.send();
     assert_eq!(receipt.try_recv(), Ok(true));
     assert!(store.marked().is_some());
     store.purged(at);
@@ -257,7 +294,7 @@ fn with_directory(dir: &Path) -> (Arc<SnapshotStore>, Opened) {
 #[test]
 fn the_transfer_of_a_directory_resumes_at_any_byte_and_outlasts_newer_snapshots() {
     let dir = tempfile::tempdir().unwrap();
-    let (sender, mut opened) = with_directory(dir.path());
+    let (sender, opened) = with_directory(dir.path());
     build(&sender, LogId::new(1, 9), b"same entry");
     build(&sender, LogId::new(1, 10), b"newer");
     sender.give_up_spare();
@@ -267,7 +304,7 @@ fn the_transfer_of_a_directory_resumes_at_any_byte_and_outlasts_newer_snapshots(
         if offset == opened.record.metadata.size {
             break turn;
         }
-        store.receive(turn, offset, &opened.sequence.read_at(offset, 1).unwrap()).unwrap();
+        store.receive(turn, offset, &opened.read_at(offset, 1).unwrap()).unwrap();
     };
     store.mark_received(turn).unwrap();
     let (record, path) = reopen(store).marked().unwrap();
@@ -280,10 +317,30 @@ fn the_transfer_of_a_directory_resumes_at_any_byte_and_outlasts_newer_snapshots(
 }
 
 #[test]
+fn the_transfer_of_a_directory_resumes_after_a_restart_at_any_byte_after_its_manifest() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_, opened) = with_directory(dir.path());
+    let bytes = opened.read_at(0, opened.record.metadata.size as usize).unwrap();
+    let manifest_len = bytes.len() - TREE.iter().map(|(_, text)| text.len()).sum::<usize>();
+    for arrived in manifest_len - 1..=bytes.len() {
+        let store = SnapshotStore::open(&dir.path().join(arrived.to_string()), 1, CLUSTER).unwrap();
+        let (turn, _) = store.begin_receiving(Record::clone(&opened.record)).unwrap();
+        store.receive(turn, 0, &bytes[..arrived]).unwrap();
+        let store = reopen(store);
+        let (turn, offset) = store.begin_receiving(Record::clone(&opened.record)).unwrap();
+        assert_eq!(offset as usize, if arrived < manifest_len { 0 } else { arrived });
+        store.receive(turn, offset, &bytes[offset as usize..]).unwrap();
+        store.mark_received(turn).unwrap();
+        let (record, path) = store.marked().unwrap();
+        assert_eq!(check::verify(path.parent().unwrap(), &mut ()).unwrap().0, *record);
+    }
+}
+
+#[test]
 fn a_directory_with_any_damaged_byte_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let (_, mut opened) = with_directory(dir.path());
-    let intact = opened.sequence.read_at(0, opened.record.metadata.size as usize).unwrap();
+    let (_, opened) = with_directory(dir.path());
+    let intact = opened.read_at(0, opened.record.metadata.size as usize).unwrap();
     let store = SnapshotStore::open(&dir.path().join("receiver"), 1, CLUSTER).unwrap();
     for position in 0..intact.len() {
         let mut bytes = intact.clone();
@@ -303,7 +360,7 @@ fn a_copy_is_replaced_once_no_transfer_needs_it_and_a_position_once_copies_are_w
     assert_eq!(due(true), [false; 3]);
     drop(opened);
     assert_eq!([due(true), due(false)], [[false, true, true], [false; 3]]);
-    store.note_unfinished_transfer(true);
+    let _unfinished = store.expect_resumption();
     assert_eq!(due(true), [false, false, true]);
     let configuration = Configuration { index: 1, membership: membership() };
     let sealed = store.seal(LogId::new(1, 9), &configuration, store.build_position().unwrap(), &mut ());
