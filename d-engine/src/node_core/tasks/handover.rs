@@ -22,6 +22,8 @@ use crate::transport::Attempt;
 const INTERVAL: Duration = Duration::from_millis(250);
 /// The pause after a failed transfer, during which no writes were accepted.
 const TRANSFER_PAUSE: Duration = Duration::from_secs(5);
+/// How long a voter that has been asked to build a snapshot is not asked again. If no voter can, leadership must not circle.
+const BUILDER_PAUSE: Duration = Duration::from_secs(5 * 60);
 /// An entry or a read is late after this fraction of the stall limit: 1 s by default.
 const LATE_DIVISOR: u32 = 4;
 
@@ -31,6 +33,8 @@ enum Obstacle {
     /// Its writes are blocked, or its disk is nearly full.
     Storage,
     Application,
+    /// It cannot build the snapshot that a follower needs.
+    Snapshot,
     /// It has stalled, or is catching up.
     Lag,
 }
@@ -39,6 +43,7 @@ pub(super) async fn watch(rounds: Rounds) {
     let mut race: Option<Race> = None;
     let mut probe_at = Instant::now();
     let mut blocked_since: Option<Instant> = None;
+    let mut builders: BTreeMap<NodeId, Instant> = BTreeMap::new();
     while let Some(node) = rounds.after(INTERVAL).await {
         let status = node.view.status();
         blocked_since = status.full.is_some().then(|| blocked_since.unwrap_or_else(Instant::now));
@@ -69,18 +74,24 @@ pub(super) async fn watch(rounds: Rounds) {
         let reports = join_all(successors.iter().map(|peer| node.fetch_report(peer.node))).await;
         let reports: Vec<&NodeReport> = reports.iter().flatten().map(|report| &**report).collect();
         reports.iter().for_each(|report| race.observe(report.status.node, report.status.applied, Instant::now()));
-        let is_faster = |voter| node.applied() < race.index && race.is_won_by(voter, Instant::now(), stall_limit);
+        builders.retain(|_, asked_at| asked_at.elapsed() < BUILDER_PAUSE);
+        let is_better = |obstacle, report: &NodeReport| match obstacle {
+            Obstacle::Storage | Obstacle::Application => true,
+            Obstacle::Snapshot => report.snapshot_shortage.is_none() && !builders.contains_key(&report.status.node),
+            Obstacle::Lag => {
+                node.applied() < race.index && race.is_won_by(report.status.node, Instant::now(), stall_limit)
+            }
+        };
         // An obstacle that all voters share must not hide one that only the leader has.
-        let chosen = node
-            .obstacles_to_leading(is_write_late)
-            .into_iter()
-            .find_map(|obstacle| choose(obstacle, &status, &reports, is_faster).map(|to| (to, obstacle)));
-        if let Some((to, obstacle)) = chosen
-            && node.view.status().term == status.term
-            && !node.hand_over(to, obstacle).await
-        {
+        let chosen = node.obstacles_to_leading(is_write_late).into_iter().find_map(|obstacle| {
+            choose(obstacle, &status, &reports, |it| is_better(obstacle, it)).map(|to| (to, obstacle))
+        });
+        let Some((to, obstacle)) = chosen.filter(|_| node.view.status().term == status.term) else { continue };
+        if !node.hand_over(to, obstacle).await {
             drop(node);
             tokio::time::sleep(TRANSFER_PAUSE).await;
+        } else if obstacle == Obstacle::Snapshot {
+            builders.insert(to, Instant::now());
         }
     }
 }
@@ -88,10 +99,12 @@ pub(super) async fn watch(rounds: Rounds) {
 impl NodeCore {
     fn obstacles_to_leading(&self, is_write_late: bool) -> Vec<Obstacle> {
         let threads = self.app.as_ref().and_then(|app| app.threads.as_ref());
-        let is_blocked = is_write_late && self.view.status().full.is_some();
+        let status = self.view.status();
+        let is_blocked = is_write_late && status.full.is_some();
         let obstacles = [
             (is_blocked || self.space_shortage().is_some()).then_some(Obstacle::Storage),
             threads.is_some_and(|threads| threads.check_executes().is_err()).then_some(Obstacle::Application),
+            self.view.transfers.cannot_build(status.term).then_some(Obstacle::Snapshot),
             (self.view.stall().is_some() || self.catching_up().is_some()).then_some(Obstacle::Lag),
         ];
         obstacles.into_iter().flatten().collect()
@@ -128,6 +141,7 @@ impl Obstacle {
         match self {
             Self::Storage => "it cannot store more data",
             Self::Application => "it cannot run the application's commands",
+            Self::Snapshot => "it cannot build the snapshot that a member needs",
             Self::Lag => "it does not apply entries in time",
         }
     }
@@ -144,7 +158,7 @@ fn choose(
     obstacle: Obstacle,
     status: &Status,
     reports: &[&NodeReport],
-    is_faster: impl Fn(NodeId) -> bool,
+    is_better: impl Fn(&NodeReport) -> bool,
 ) -> Option<NodeId> {
     // Unlike a leader that hangs, a voter that is only nearly full serves reads, and the deletes that make room.
     let is_fallback = |report: &NodeReport| {
@@ -158,8 +172,9 @@ fn choose(
         false => reports.iter().any(|it| it.status.node == voter && (it.failure_kind.is_none() || is_fallback(it))),
     };
     let healthy = reports.iter().filter(|report| members::can_serve(report));
-    let mut able = healthy.chain(reports.iter().filter(|report| is_fallback(report))).map(|report| report.status.node);
-    able.find(|voter| obstacle != Obstacle::Lag || is_faster(*voter))
+    let mut able = healthy.chain(reports.iter().filter(|report| is_fallback(report)));
+    able.find(|report| is_better(report))
+        .map(|report| report.status.node)
         .filter(|_| has_quorum(&status.membership, can_store))
 }
 
@@ -220,8 +235,9 @@ mod tests {
         let chosen = |are_faster: bool, change_second: fn(&mut NodeReport)| {
             let [mut second, third] = [2, 3].map(|node| NodeReport::new(NodeStatus { node, ..NodeStatus::default() }));
             change_second(&mut second);
-            [Obstacle::Storage, Obstacle::Application, Obstacle::Lag]
-                .map(|obstacle| choose(obstacle, &status, &[&second, &third], |_| are_faster))
+            [Obstacle::Storage, Obstacle::Application, Obstacle::Lag].map(|obstacle| {
+                choose(obstacle, &status, &[&second, &third], |_| obstacle != Obstacle::Lag || are_faster)
+            })
         };
         assert_eq!(chosen(true, |_| ()), [Some(2); 3]);
         assert_eq!(chosen(false, |_| ()), [Some(2), Some(2), None]);
@@ -235,5 +251,11 @@ mod tests {
         nearly_full.is_only_nearly_full = true;
         assert_eq!(choose(Obstacle::Storage, &status, &[&nearly_full], |_| true), None);
         assert_eq!(choose(Obstacle::Lag, &status, &[&nearly_full], |_| true), Some(2));
+        assert_eq!(choose(Obstacle::Snapshot, &status, &[&nearly_full], |_| true), None);
+
+        // The third voter waits for a snapshot, so writes resume only if leadership moves.
+        let healthy = NodeReport::new(NodeStatus { node: 2, ..NodeStatus::default() });
+        assert_eq!(choose(Obstacle::Storage, &status, &[&healthy], |_| true), None);
+        assert_eq!(choose(Obstacle::Snapshot, &status, &[&healthy], |_| true), Some(2));
     }
 }

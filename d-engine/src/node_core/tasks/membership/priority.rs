@@ -186,7 +186,10 @@ impl Priorities {
             self.learn(report.status.node, priority(&report));
         }
         let own = core.config.raft.leader_priority;
-        for to in self.candidates(own, Instant::now()) {
+        // The next leader would start the transfer over, and may be the one that could not build the snapshot.
+        let is_building = core.snapshots.progress.is_running() && core.snapshots.is_portable_demanded();
+        let must_finish = own > 0 && (is_building || core.view.transfers.is_sending());
+        for to in self.candidates(own, Instant::now()).into_iter().filter(|_| !must_finish) {
             let report = core.fetch_report(to).await.filter(|it| members::is_fit(it) && priority(it) > own);
             if report.is_some_and(|it| it.status.readiness(status.commit).is_ok() && members::can_serve(&it)) {
                 self.hand_over(core, to, status.term).await;
