@@ -2,6 +2,7 @@
 #![cfg(feature = "embedded")]
 
 mod sharing;
+mod transfers;
 
 use std::path::Path;
 
