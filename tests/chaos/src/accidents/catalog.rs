@@ -127,6 +127,13 @@ pub(super) const ACCIDENTS: &[Accident] = &[
         needs_tmpfs: true,
         ..PLAIN
     },
+    Accident {
+        name: "no-copy",
+        begin: All(local_snapshots::fail_builds),
+        needs_snapshot: true,
+        needs_local_snapshots: true,
+        ..PLAIN
+    },
     Accident { name: "repair", begin: All(scripts::begin_rejoin), harm: Harm::Emptied, needs_ballast: true, ..PLAIN },
     Accident { name: "restarts", begin: All(scripts::restart_often), ..PLAIN },
     Accident {

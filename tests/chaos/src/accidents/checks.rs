@@ -131,6 +131,9 @@ pub(super) fn aftermath(
     for node in site.members.clone() {
         check_contents(site, node, cluster, limits, outcome)?;
     }
+    if outcome == Outcome::Healthy {
+        check_partial_snapshots(site)?;
+    }
     for (number, machine) in &site.machines {
         let log = fs::read(machine.log()).unwrap_or_default();
         if let Some(line) = first_unhandled_panic(&String::from_utf8_lossy(&log)) {
@@ -145,6 +148,18 @@ pub(super) fn aftermath(
         site.findings.add(Rule::Repair, "the outcome is worse with repair than without", detail);
     }
     Ok(outcome)
+}
+
+/// Every transfer has ended, so no member may keep a part of a snapshot.
+fn check_partial_snapshots(site: &mut Site) -> io::Result<()> {
+    let keeper = |site: &Site| {
+        site.members.iter().copied().find(|node| site.machines[node].data().join("snapshots/receiving").exists())
+    };
+    site.within(site.rig.guard, |site| keeper(site).is_none())?;
+    if let Some(node) = keeper(site) {
+        site.findings.add(Rule::Return, "a healthy node kept a partial snapshot", format!("node {node}"));
+    }
+    Ok(())
 }
 
 /// sled panics if its last fsync fails, which no caller can prevent. The backend catches that while it closes a failed store.

@@ -1,9 +1,11 @@
 //! The accidents of nodes that keep no copy of their state, so that the store alone holds what the purged log did.
 
+use std::fs;
 use std::io;
 use std::time::Duration;
 
 use super::findings::Rule;
+use super::scripts::fall_behind;
 use super::site::Site;
 use crate::network::Id;
 use crate::shim::Switch;
@@ -65,6 +67,24 @@ pub(super) fn roll_back(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
     }
     nodes.iter().for_each(|node| site.cut_off(*node, false));
     Ok(())
+}
+
+/// Makes the leader fail to build the snapshot that the first node needs. It must hand over to the third node.
+pub(super) fn fail_builds(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
+    let node = nodes[0];
+    let Some(purged) = fall_behind(site, node)? else { return Ok(()) };
+    site.cut_off(node, true);
+    let mut obstacle = None;
+    site.attempt("a failing build", |site| {
+        let leader = site.leader().and_then(|leader| site.machines.get(&leader.node));
+        // A build cannot remove a file that has the name of its directory.
+        obstacle = leader.map(|it| it.data().join("snapshots/building")).filter(|path| fs::write(path, "").is_ok());
+        obstacle.is_some()
+    })?;
+    site.cut_off(node, false);
+    let Some(obstacle) = obstacle else { return Ok(()) };
+    site.attempt("a snapshot from another leader", |site| site.status(node).is_some_and(|its| its.last >= purged))?;
+    fs::remove_file(obstacle)
 }
 
 /// Writes a key, and returns whether the nodes have purged that entry.

@@ -123,7 +123,7 @@ pub(super) fn leave_no_room_for_snapshot(site: &mut Site, nodes: &[Id]) -> io::R
 }
 
 /// Keeps a node down until the others have purged entries that it lacks. Returns the index through which both have.
-fn fall_behind(site: &mut Site, node: Id) -> io::Result<Option<u64>> {
+pub(super) fn fall_behind(site: &mut Site, node: Id) -> io::Result<Option<u64>> {
     site.machine(node).stop()?;
     site.machine(node).power_off()?;
     let others = NODES.into_iter().filter(|other| *other != node).collect::<Vec<_>>();

@@ -31,6 +31,9 @@ const SETTINGS: &[&str] = &[
     "snapshot.entries=300",
     "repair.scrub_interval_ms=2000",
 ];
+const LOCAL_SNAPSHOTS: &str = "--set=snapshot.checkpoints=true";
+/// With local snapshots, the log is kept for a node that is down. The limit in bytes cannot be scaled down to the size of a trial.
+const LOG_FOR_RESTARTS: &str = "--set=snapshot.max_entries_behind=32";
 /// A snapshot is sent in chunks of 1 MiB. At this rate, the second one follows after [`SECOND_CHUNK_AFTER`].
 const SLOW_TRANSFERS: &str = "snapshot.transfer_bytes_per_s=262144";
 pub(super) const SECOND_CHUNK_AFTER: Duration = Duration::from_secs(4);
@@ -43,7 +46,11 @@ pub(super) fn flags(trial: &Trial, repairs: bool) -> Vec<String> {
     let is_local = trial.layout == Layout::Alone || trial.any(|accident| accident.needs_local_snapshots);
     let engine =
         trial.engine.as_deref().or(is_local.then_some("redb")).into_iter().flat_map(crate::nodes::engine_flags);
-    settings.chain(engine).chain(is_local.then(|| "--set=snapshot.checkpoints=true".to_owned())).collect()
+    let mut flags: Vec<_> = settings.chain(engine).chain(is_local.then(|| LOCAL_SNAPSHOTS.to_owned())).collect();
+    if flags.iter().any(|flag| flag == LOCAL_SNAPSHOTS) {
+        flags.push(LOG_FOR_RESTARTS.to_owned());
+    }
+    flags
 }
 
 /// Starts the nodes and the clients. Returns the cluster's id.
