@@ -1,8 +1,8 @@
 //! Bounds the part of the log that a snapshot covers, and that is kept only for followers and holds.
 //!
 //! When a snapshot is taken, the consensus core keeps the entries that responding followers need. It knows neither their size nor the
-//! free space, so this task purges them as soon as they are no longer needed, or cost too much. Nor does the core know who has just been sent
-//! a snapshot, or is worth waiting for, so this task holds the log for those followers.
+//! free space, so this task purges them as soon as they are no longer needed, or cost too much. Nor does the core know who has just been
+//! sent a snapshot, or is worth waiting for, so this task holds the log for those followers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
