@@ -81,8 +81,9 @@ struct Count {
 enum Urgency {
     /// A granted lease that has been renewed, as that of a lock is.
     Renewed,
-    /// It may hold a lock too, but etcd's clients also grant a lease for each key with a TTL.
-    Granted,
+    /// It may hold a lock too, but etcd's clients also grant a lease for each key with a TTL. Only the TTL tells the two apart, so
+    /// each power of two has its own queue.
+    Granted { ttl_log2: u8 },
     /// The TTL of a single key.
     Owned,
 }
@@ -208,7 +209,7 @@ impl Countdowns {
         let end_ms = since_ms.saturating_add(remaining_ms);
         let urgency = match lease {
             Lease { owned: true, .. } => Urgency::Owned,
-            Lease { renewals: 0, .. } => Urgency::Granted,
+            Lease { renewals: 0, .. } => Urgency::Granted { ttl_log2: lease.ttl_ms.max(1).ilog2() as u8 },
             Lease { .. } => Urgency::Renewed,
         };
         let count = Count { began: lease.began, ttl_ms: lease.ttl_ms, end_ms, due_ms: end_ms, urgency };
@@ -254,10 +255,13 @@ impl Countdowns {
         entries.into_iter().map(|leases| KvCommand::LeaseExpire { leases }).collect()
     }
 
-    /// Takes a few small granted leases, starting with the last that became due, because any backlog is older.
+    /// Takes a few small granted leases. It starts with the renewed ones and the shortest queues, and in each queue with the last that
+    /// became due, because any backlog is older.
     fn take_locks(&mut self, candidates: &Candidates<'_>) -> Vec<LeaseMark> {
         let latest = |urgency| self.due_of(urgency).rev().take(LOCK_KEYS_MAX as usize);
-        let ids: Vec<u64> = latest(Urgency::Renewed).chain(latest(Urgency::Granted)).collect();
+        let mut granted: Vec<Vec<u64>> = Urgency::granted().map(|urgency| latest(urgency).collect()).collect();
+        granted.sort_by_key(Vec::len);
+        let ids: Vec<u64> = latest(Urgency::Renewed).chain(granted.into_iter().flatten()).collect();
         let mut room = LOCK_KEYS_MAX;
         let mut leases = Vec::new();
         for id in ids {
@@ -276,10 +280,10 @@ impl Countdowns {
         let mut leases = Vec::new();
         let mut keys = 0;
         let mut postponed_keys = 0;
+        let urgencies: Vec<_> = Urgency::all().filter(|it| self.due_of(*it).next().is_some()).collect();
         while keys < keys_max
             && postponed_keys < KEYS_MAX
-            && let Some(id) =
-                [Urgency::Renewed, Urgency::Granted, Urgency::Owned].into_iter().find_map(|it| self.due_of(it).next())
+            && let Some(id) = urgencies.iter().find_map(|it| self.due_of(*it).next())
         {
             match self.take(id, candidates) {
                 Some(mark) => {
@@ -326,6 +330,17 @@ impl Countdowns {
 
     fn checkpoints_for(&mut self, ttl_ms: u64) -> &mut Checkpoints {
         if ttl_ms > SHORT_TTL_MAX_MS { &mut self.long_checkpoints } else { &mut self.short_checkpoints }
+    }
+}
+
+impl Urgency {
+    /// The most urgent first.
+    fn all() -> impl Iterator<Item = Self> {
+        [Self::Renewed].into_iter().chain(Self::granted()).chain([Self::Owned])
+    }
+
+    fn granted() -> impl Iterator<Item = Self> {
+        (0..u64::BITS as u8).map(|ttl_log2| Self::Granted { ttl_log2 })
     }
 }
 

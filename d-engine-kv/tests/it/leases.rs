@@ -370,6 +370,30 @@ fn a_lock_does_not_wait_for_a_backlog_of_granted_leases_whatever_its_ttl() {
 }
 
 #[test]
+fn a_lock_that_was_never_renewed_does_not_wait_for_leases_with_another_ttl_or_a_later_end() {
+    for (lock_ttl_ms, bulk_ttl_ms, earlier, later) in
+        [(950, 3_000, 5_000, 200), (3_050, 1_000, 5_000, 200), (3_050, 3_000, 0, 5_000)]
+    {
+        let mut cluster = Cluster::new(1);
+        // The lock is due between the two groups, at the same tick as the later one.
+        for now_ms in (0..=3_100).step_by(100) {
+            if now_ms + lock_ttl_ms == 3_050 {
+                let lock = cluster.grant(lock_ttl_ms);
+                cluster.attach("lock", lock);
+            }
+            match now_ms + bulk_ttl_ms {
+                3_000 if earlier > 0 => cluster.grant_many(earlier, bulk_ttl_ms),
+                3_100 => cluster.grant_many(later, bulk_ttl_ms),
+                _ => {}
+            }
+            cluster.pass(TICK);
+        }
+        assert_eq!(value(cluster.leader(), "lock"), None, "{lock_ttl_ms} ms among {bulk_ttl_ms} ms");
+        assert!(cluster.leases().len() > 2_000, "{lock_ttl_ms} ms among {bulk_ttl_ms} ms");
+    }
+}
+
+#[test]
 fn expiry_keeps_up_with_steady_writes_however_late_the_ticks_and_its_entries_are() {
     const KEYS_PER_TICK: usize = 1_200;
     const TTL_MS: u64 = 200;
