@@ -29,7 +29,7 @@ const STEPS_PER_TICK: usize = 24;
 const REMOVED_PER_CHUNK_MIN: usize = 512;
 /// The maximum number of shares in a pool, so that a single put stays quick enough to be applied inline.
 const POOLED_SHARES_MAX: usize = 8;
-/// The maximum number of changes that a chunk removes, unless it adds more than that.
+/// The maximum number of changes that a chunk removes, unless its own share is larger.
 const REMOVED_PER_CHUNK_MAX: usize = 32 * 1_024;
 /// With this many puts between two ticks, the chunks keep up with the removal, and a tick takes only one step.
 /// Other changes do not count, so a node that is over its quota frees memory quickly.
@@ -103,7 +103,7 @@ impl Retention {
             return Ok(None);
         }
         let owed = std::mem::take(&mut self.owed);
-        self.plan(store, holds, owed.min(REMOVED_PER_CHUNK_MAX.max(changes.len())), batch)
+        self.plan(store, holds, owed.min(REMOVED_PER_CHUNK_MAX.max(share)), batch)
     }
 
     /// Records a chunk that was written. `kept` and `revision` describe the state after it.

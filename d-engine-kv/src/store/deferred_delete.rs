@@ -31,10 +31,10 @@ pub(crate) use view::SweptView;
 /// How many keys the range deletions and lease revocations of one chunk remove directly. A sweep visits a quarter as many records.
 /// Every other write visits at least a 32nd, so that removals complete even if nobody calls `sweep`.
 const DIRECT_KEYS_MAX: usize = 4_096;
-/// A write sweeps this many times the records and bytes that it adds, so that removals keep up with any load.
-const SWEPT_PER_PUT: usize = 2;
 /// The same while records stay in place, where each key that is removed directly needs a removal of its own.
 const SHORT_DIRECT_KEYS_MAX: usize = 16;
+/// A write sweeps this many times the records and bytes that it adds, so that removals keep up with any load.
+const SWEPT_PER_PUT: usize = 2;
 /// While this many deletions are pending, only those that exceed the memory budget are deferred, because reads check each of them.
 const PENDING_MAX: usize = 128;
 /// A step ends early once its records reach this many bytes.
