@@ -54,7 +54,8 @@ struct Retention {
     sizes: Arc<LogSizes>,
     /// The last index in the snapshot of an earlier run. The sizes of the entries up to it are unknown.
     inherited: u64,
-    followers: BTreeMap<NodeId, Follower>,
+    /// By ID and incarnation, so that nothing is kept for a member that has been replaced.
+    followers: BTreeMap<(NodeId, Option<u128>), Follower>,
     /// The commit index in the previous round.
     commit: u64,
 }
@@ -112,9 +113,10 @@ impl Retention {
             has_local_snapshots: node.snapshots.keeps_no_copy(),
             stall_limit: node.config.stall_limit(),
         };
-        self.followers.retain(|id, _| status.peers.iter().any(|peer| peer.node == *id));
+        let identify = |peer: &PeerStatus| (peer.node, status.membership.member(peer.node).map(|it| it.incarnation));
+        self.followers.retain(|id, _| status.peers.iter().any(|peer| identify(peer) == *id));
         let need = |peer: &PeerStatus| {
-            let follower = self.followers.entry(peer.node).or_insert(Follower::new(0, round.now));
+            let follower = self.followers.entry(identify(peer)).or_insert(Follower::new(0, round.now));
             if let Some(index) = responses.get(&peer.node) {
                 follower.note_snapshot(*index, round.now);
             }
