@@ -4,7 +4,9 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use d_engine_core::command::{KeySpan, KvDelete};
+use bytes::Bytes;
+use d_engine_api::ClientError;
+use d_engine_core::command::{KeySpan, KvDelete, KvRequest, SessionHeader};
 use d_engine_core::{Entry, EntryKind, KvCommand, StorageEngine as _};
 use d_engine_mem::MemStorageEngine;
 use tokio::sync::watch;
@@ -15,6 +17,7 @@ use crate::apply::snapshots::{Label, Parts};
 use crate::apply::worker::ApplyWorker;
 use crate::event_loop::{Bounds, Event, Kind};
 use crate::snapshots::store::SnapshotStore;
+use crate::testing::Cluster;
 use crate::util::clock::Clock;
 use crate::util::test_hooks::{HookedMachine, MachineHooks};
 use crate::view::Leadership;
@@ -103,7 +106,7 @@ fn a_long_tick_is_followed_by_a_whole_interval_without_one() {
 }
 
 #[tokio::test]
-async fn writes_wait_while_the_log_has_no_room_for_an_expiry() {
+async fn writes_are_held_while_the_log_has_no_room_for_an_expiry() {
     let machine = d_engine_kv::KvStateMachine::new(d_engine_mem::MemKvStore::new()).unwrap();
     let grant = KvCommand::LeaseGrant { id: 1, ttl_ms: 100 };
     machine.apply(vec![Entry::new(1, 1, EntryKind::Command, grant.encode())]).await.unwrap();
@@ -132,6 +135,80 @@ async fn writes_wait_while_the_log_has_no_room_for_an_expiry() {
     assert!((0..20).any(|_| tick(true) == (1, false)));
     leader.send_replace(Leadership { term: 2, leader: Some(2) });
     assert_eq!(tick(true), (0, true), "a follower forwards writes");
+}
+
+/// Once it is on, far more commands are due than the log has room for.
+struct Flood(Arc<AtomicBool>);
+
+#[async_trait]
+impl MachineHooks for Flood {
+    async fn before_apply(&self, _: &[Entry]) {}
+
+    fn due(&self) -> Vec<Bytes> {
+        let put = KvCommand::Put { key: vec![b'k'; 60 << 10].into(), value: vec![0; 30 << 10].into() };
+        if self.0.load(Ordering::Relaxed) { vec![put.encode(); 100] } else { Vec::new() }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keep_alives_pass_while_writes_are_held() {
+    let is_flooding = Arc::new(AtomicBool::new(false));
+    let switch = Arc::clone(&is_flooding);
+    let builder = Cluster::builder(2).configure(|mut config| {
+        config.limits.max_value_bytes = 32 << 10;
+        config.raft.max_unapplied_bytes = 160 << 10;
+        config
+    });
+    let machine = move || Arc::new(HookedMachine::new(Flood(Arc::clone(&switch))));
+    let cluster = builder.stores(move |node, _| Ok(node.state_machine(machine()))).start().await.unwrap();
+    let leader = cluster.wait_for_leader().await.unwrap();
+    leader.propose(KvCommand::LeaseGrant { id: 1, ttl_ms: 600_000 }.encode()).await.unwrap();
+    let session = leader.propose(KvCommand::SessionOpen.encode()).await.unwrap().at.index;
+    is_flooding.store(true, Ordering::Relaxed);
+
+    for node in cluster.nodes() {
+        for header in [None, Some(SessionHeader { session, sequence: 1, lowest: 1 })] {
+            let held = async {
+                while !matches!(node.put("k", "v").await, Err(ClientError::Busy)) {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+            };
+            tokio::time::timeout(Duration::from_secs(60), held).await.expect("writes are held");
+            node.propose(KvRequest::new(KvCommand::LeaseKeepAlive { ids: vec![1] }, header).encode()).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_expiry_that_can_never_fit_is_reissued_in_parts() {
+    const LEASES: u64 = 1_100;
+    let machine = d_engine_kv::KvStateMachine::new(d_engine_mem::MemKvStore::new()).unwrap();
+    let grant = |id| Entry::new(id, 1, EntryKind::Command, KvCommand::LeaseGrant { id, ttl_ms: 100 }.encode());
+    machine.apply((1..=LEASES).map(grant).collect()).await.unwrap();
+    let clock = Arc::new(WorkClock::default());
+    let events = EventLoop::new(Bounds { calls: 10, bytes: 1_500, messages: 10 });
+    let (_leader, leadership) = watch::channel(Leadership { term: 1, leader: Some(1) });
+    let mut ticks = Ticks::new(1, clock.clone(), leadership);
+    ticks.applied(1);
+    let mut index = LEASES;
+    let mut expired = 0;
+    while expired < LEASES as usize {
+        assert!(clock.0.fetch_add(100, Ordering::Relaxed) < 10_000, "only {expired} leases have expired");
+        assert!(ticks.maybe_tick(Some(&machine), &events));
+        let mut proposals = Vec::new();
+        events.take_proposals(&mut proposals, 0);
+        for proposal in proposals {
+            let Event::Propose { command, .. } = proposal else { panic!("not a proposal") };
+            if let KvCommand::LeaseExpire { leases } = KvCommand::decode(&command).unwrap() {
+                expired += leases.len();
+            }
+            index += 1;
+            machine.apply(vec![Entry::new(index, 1, EntryKind::Command, command)]).await.unwrap();
+        }
+    }
+    clock.0.fetch_add(100, Ordering::Relaxed);
+    assert!(ticks.maybe_tick(Some(&machine), &events));
+    assert!(events.admit(Kind::Write, 0).is_ok());
 }
 
 #[tokio::test]

@@ -69,8 +69,8 @@ impl Ticks {
         (self.applied_term, self.idle_at) = (term, None);
     }
 
-    /// Ticks the state machine if the interval has elapsed, and proposes the commands that are due. Writes wait for
-    /// those that an overloaded node rejects, and the state machine reissues any others that are lost. Returns whether it got a regular tick.
+    /// Ticks the state machine if the interval has elapsed, and proposes the commands that are due. Those that an overloaded node rejects
+    /// are retried while writes are held, and the state machine reissues any others that are lost. Returns whether it got a regular tick.
     pub(crate) fn maybe_tick(&mut self, machine: Option<&dyn StateMachine>, events: &EventLoop) -> bool {
         let now = self.clock.now();
         let idle_at = *self.idle_at.get_or_insert(now + IDLE_TIME);
@@ -105,7 +105,8 @@ impl Ticks {
         let now = self.clock.now().max(now);
         match ticked {
             Ok((due, has_background_work)) => {
-                for command in commands.into_iter().chain(due) {
+                // A command that can never fit would hold the writes for ever. It counts as lost instead.
+                for command in commands.into_iter().chain(due).filter(|command| events.could_fit(command.len())) {
                     self.proposed.push((command.clone(), events.propose_unbounded(command)));
                 }
                 if is_regular {

@@ -12,6 +12,8 @@ const BYTES_MASK: u64 = (1 << BYTES_BITS) - 1;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Write,
+    /// A write that is admitted while the others are held, because leases keep counting down.
+    KeepAlive,
     Other,
 }
 
@@ -53,7 +55,7 @@ impl InFlight {
         }
         let amount = count << BYTES_BITS | bytes;
         let (calls, others) = match kind {
-            Kind::Write => (&self.writes, &self.others),
+            Kind::Write | Kind::KeepAlive => (&self.writes, &self.others),
             Kind::Other => (&self.others, &self.writes),
         };
         // `SeqCst` ensures that at least one of two concurrent calls sees the other.

@@ -257,6 +257,11 @@ impl EventLoop {
         self.holds_writes.store(holds, Ordering::Relaxed);
     }
 
+    /// Whether an empty queue has room for a command of `bytes` bytes.
+    pub(crate) fn could_fit(&self, bytes: usize) -> bool {
+        bytes <= self.bounds.bytes
+    }
+
     /// The number of calls in flight.
     pub(crate) fn calls(&self) -> usize {
         self.in_flight.count()

@@ -25,6 +25,11 @@ pub(crate) trait MachineHooks: Send + Sync + 'static {
 
     /// It is asked what is due.
     fn asked(&self) {}
+
+    /// The commands that it then reports as due.
+    fn due(&self) -> Vec<Bytes> {
+        Vec::new()
+    }
 }
 
 /// The built-in machine in memory, with hooks.
@@ -73,7 +78,7 @@ impl<H: MachineHooks> StateMachine for HookedMachine<H> {
     }
     fn due(&self, _: Duration) -> Vec<Bytes> {
         self.hooks.asked();
-        Vec::new()
+        self.hooks.due()
     }
 }
 

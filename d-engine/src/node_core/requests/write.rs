@@ -7,7 +7,7 @@ use d_engine_core::{Error, KvCommand, KvRequest};
 use futures_util::TryFutureExt as _;
 use tokio::time::Instant;
 
-use crate::event_loop::{Applied, Kind, Permit, Refusal};
+use crate::event_loop::{Applied, Kind, NotAccepted, Permit, Refusal};
 use crate::metrics::Failure;
 use crate::node_core::NodeCore;
 use crate::node_core::requests::outcome::outcome_of_write;
@@ -51,7 +51,7 @@ impl NodeCore {
     ) -> impl Future<Output = Result<Reply>> {
         let trace = spans::write(self.id(), command.len());
         let attempts = async move {
-            let _permit = self.admit_write(command.len())?;
+            let _permit = self.admit_write(&command)?;
             if self.awaits_jump() {
                 self.wait_until_loaded().await?;
             }
@@ -72,7 +72,7 @@ impl NodeCore {
                                 return Ok(reply);
                             }
                             Ok(Attempt::NotLeader) => {}
-                            Err(ClientError::Unknown) if self.is_idempotent(&command) => is_in_doubt = true,
+                            Err(ClientError::Unknown) if self.is_keep_alive(&command) => is_in_doubt = true,
                             Err(error) => break error,
                         }
                     }
@@ -122,18 +122,24 @@ impl NodeCore {
         Traced::new(trace, attempts.inspect_err(failed))
     }
 
-    /// Whether a command may be proposed again although it may already have been applied.
-    fn is_idempotent(&self, command: &Bytes) -> bool {
+    /// A keep-alive is idempotent, so it may be proposed again although it may already have been applied.
+    fn is_keep_alive(&self, command: &Bytes) -> bool {
         let is_keep_alive = |request: KvRequest| matches!(request.command, KvCommand::LeaseKeepAlive { .. });
         self.is_known_to_speak_key_value() && KvRequest::decode_bytes(command.clone()).is_ok_and(is_keep_alive)
     }
 
-    fn admit_write(&self, len: usize) -> Result<Permit<'_>> {
+    fn admit_write(&self, command: &Bytes) -> Result<Permit<'_>> {
+        let len = command.len();
         let limit = self.config.max_command_bytes();
         if len > limit {
             return Err(Reason::TooLarge { len: len as u64, limit: limit as u64 }.into());
         }
-        Ok(self.serving()?.admit(Kind::Write, len)?)
+        let events = self.serving()?;
+        match events.admit(Kind::Write, len) {
+            // Checked last, so that an admitted write is not decoded.
+            Err(NotAccepted::Busy) if self.is_keep_alive(command) => Ok(events.admit(Kind::KeepAlive, len)?),
+            admitted => Ok(admitted?),
+        }
     }
 
     /// What the reply of this node's own event loop to a write means.
