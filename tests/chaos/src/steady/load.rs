@@ -32,6 +32,8 @@ const WATCH_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Load {
     pub(super) client: Client,
+    /// The address of each node, with a client that knows no other.
+    nodes: Vec<(String, Client)>,
     /// The origin of the times in the values.
     pub(super) started: Instant,
     next_txn: Cell<u64>,
@@ -50,8 +52,11 @@ pub(super) struct Load {
 
 impl Load {
     pub(super) fn new(addresses: &[String]) -> Result<Self, String> {
+        let client_of = |addresses: &[String]| Caller::default().client_without_session(addresses, RECOVERY_TIMEOUT);
+        let node = |address: &String| Ok((address.clone(), client_of(std::slice::from_ref(address))?));
         Ok(Self {
-            client: Caller::default().client_without_session(addresses, RECOVERY_TIMEOUT)?,
+            client: client_of(addresses)?,
+            nodes: addresses.iter().map(node).collect::<Result<_, String>>()?,
             started: Instant::now(),
             next_txn: Cell::default(),
             ttl_keys: Cell::default(),
@@ -130,8 +135,10 @@ impl Load {
         }
     }
 
+    /// Watches on the leader, because a follower would add its own lag, which is sampled separately.
     async fn follow(&self, since: &mut u64) -> Result<(), ClientError> {
-        let mut watcher = self.client.watch(Watch::prefix(FIRST_KEYS).since(*since)).await?;
+        let Some(leader) = self.leader().await else { return Ok(()) };
+        let mut watcher = leader.watch(Watch::prefix(FIRST_KEYS).since(*since)).await?;
         loop {
             let Watched::Changes { revision, changes, more } = watcher.next().await? else { continue };
             add(&self.events, changes.len() as u64);
@@ -140,6 +147,15 @@ impl Load {
                 self.watched.set(sent_at(&record.value));
             }
         }
+    }
+
+    async fn leader(&self) -> Option<&Client> {
+        for (address, client) in &self.nodes {
+            if client.status_of(address).await.is_ok_and(|status| status.is_leader()) {
+                return Some(client);
+            }
+        }
+        None
     }
 
     /// Takes one lock after another, and never renews it. Returns if one is released early.

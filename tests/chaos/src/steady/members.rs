@@ -42,11 +42,16 @@ pub(super) async fn replace(
     sampler: &Sampler<'_>,
 ) -> Result<Replacement, String> {
     let started = Instant::now();
+    let mut commit = None;
     let leader = loop {
-        match cluster.leader().await {
-            Some((_, leader)) if leader.purged > 0 => break leader,
-            _ => cluster.keep_waiting(started, RECOVERY_TIMEOUT, "a purge of the leader's log").await?,
+        // The log after the snapshot is measured at the other members, so it must not overlap the catch-up after the restart.
+        if let Some((_, leader)) = cluster.leader().await
+            && leader.snapshot > Some(*commit.get_or_insert(leader.commit))
+            && leader.purged > 0
+        {
+            break leader;
         }
+        cluster.keep_waiting(started, RECOVERY_TIMEOUT, "a snapshot and a purge on the leader").await?;
     };
     let node = cluster.nodes.ids().into_iter().find(|id| ![restarted, leader.node].contains(id));
     let node = node.expect("there are three nodes");

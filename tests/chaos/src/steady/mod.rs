@@ -34,7 +34,7 @@ const SETTINGS: [&str; 8] = [
     "repair.check_interval_ms=10000",
     "repair.scrub_interval_ms=10000",
     // A transfer lasts long enough for newer snapshots to be made meanwhile.
-    "snapshot.transfer_bytes_per_s=4MiB",
+    "snapshot.transfer_bytes_per_s=8MiB",
 ];
 const HISTORY: Duration = Duration::from_secs(5);
 

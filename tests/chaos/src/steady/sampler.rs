@@ -18,6 +18,8 @@ use crate::faults::Cluster;
 use crate::network::{Id, Traffic};
 
 const INTERVAL: Duration = Duration::from_millis(500);
+/// A follower that lags more than this takes snapshots only between long replays, so its log follows its lag, which is judged instead.
+const CURRENT_LAG_MAX: Duration = Duration::from_secs(3);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Sampler<'a> {
@@ -107,13 +109,10 @@ impl<'a> Sampler<'a> {
             backlogs: BTreeMap::new(),
         };
         let mut samples = self.samples.borrow_mut();
-        let applied = reports.iter().map(|report| report.status.applied).min().unwrap_or(0);
-        let unapplied = samples.committed_at(applied + 1).map_or(Duration::ZERO, |at| sample.at - at);
         for (backlog, age) in [
             (Backlog::OverdueKeys, self.overdue.get()),
             (Backlog::History, self.history_age()),
             (Backlog::Watch, load.started.elapsed().saturating_sub(load.watched.get())),
-            (Backlog::Unapplied, unapplied),
         ] {
             sample.note(backlog, age.as_millis() as u64);
         }
@@ -123,10 +122,14 @@ impl<'a> Sampler<'a> {
         for report in &reports {
             let (_, data) = &self.nodes[&report.status.node];
             let [log, snapshots, store] = ["log", "snapshots", "kv"].map(|name| usage(&data.join(name)));
-            sample.note(Backlog::Log, log.bytes >> 10);
+            let lag = samples.committed_at(report.status.applied + 1).map_or(Duration::ZERO, |at| sample.at - at);
+            sample.note(Backlog::Unapplied, lag.as_millis() as u64);
             sample.note(Backlog::Snapshots, snapshots.bytes >> 10);
             sample.note(Backlog::Data, report.quota.map_or(store.bytes, |in_memory| in_memory.data_bytes) >> 10);
-            sample.note(Backlog::Files, usage(data).files);
+            if report.status.is_leader() || lag <= CURRENT_LAG_MAX {
+                sample.note(Backlog::Log, log.bytes >> 10);
+                sample.note(Backlog::Files, usage(data).files);
+            }
         }
         samples.push(sample);
     }
