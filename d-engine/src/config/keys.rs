@@ -114,7 +114,7 @@ sections! {
         lease_reads: bool = false;
         /// Preference for this node as the leader; a leader hands over to a healthy voter with a higher value.
         ///
-        /// Any voter can still win an election. A leader with priority 0 hands over as soon as another voter can take over.
+        /// Any voter can still win an election. A leader with priority 0 hands over without the usual wait, unless a member needs its snapshot.
         leader_priority: u8 = d_engine_api::NodeReport::DEFAULT_LEADER_PRIORITY, PLAIN.to(255);
         /// Maximum number of messages in flight to one follower.
         max_inflight_messages: usize = 64, PLAIN.from(1);

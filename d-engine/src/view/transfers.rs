@@ -58,6 +58,11 @@ impl Transfers {
         lock(&self.0).outgoing.values().any(|progress| progress.strong_count() > 0)
     }
 
+    /// Whether the log is held for a follower that has accepted a snapshot, and has not caught up yet.
+    pub(crate) fn holds_for_receiver(&self) -> bool {
+        lock(&self.0).first_for_receivers().is_some()
+    }
+
     /// Follower `to` has no room for a snapshot.
     pub(crate) fn note_refusal(&self, to: NodeId) {
         lock(&self.0).responses.insert(to, None);

@@ -87,11 +87,14 @@ pub(super) async fn watch(rounds: Rounds) {
             choose(obstacle, &status, &reports, |it| is_better(obstacle, it)).map(|to| (to, obstacle))
         });
         let Some((to, obstacle)) = chosen.filter(|_| node.view.status().term == status.term) else { continue };
-        if !node.hand_over(to, obstacle).await {
+        let has_failed = !node.hand_over(to, obstacle).await;
+        // A transfer that fails after this node has stepped down has cost an election too.
+        if obstacle == Obstacle::Snapshot && !node.leads_in(status.term) {
+            builders.insert(to, Instant::now());
+        }
+        if has_failed {
             drop(node);
             tokio::time::sleep(TRANSFER_PAUSE).await;
-        } else if obstacle == Obstacle::Snapshot {
-            builders.insert(to, Instant::now());
         }
     }
 }
@@ -119,7 +122,13 @@ impl NodeCore {
         }
     }
 
-    /// Returns false if this node is still the leader.
+    pub(super) fn leads_in(&self, term: u64) -> bool {
+        let leadership = self.view.leadership();
+        let now = leadership.borrow();
+        now.term == term && now.leader == Some(self.id())
+    }
+
+    /// Returns false if the transfer has failed. This node may have stepped down nevertheless.
     async fn hand_over(&self, to: NodeId, obstacle: Obstacle) -> bool {
         let node = self.id();
         let why = obstacle.reason();
@@ -130,7 +139,7 @@ impl NodeCore {
                 self.view.events.note(format!("node {node} handed over to node {to}, because {why}"))
             }
             Ok(Attempt::NotLeader) => {}
-            Err(error) => tracing::warn!(node, to, %error, "cannot transfer leadership; will retry"),
+            Err(error) => tracing::warn!(node, to, %error, "cannot transfer leadership; will retry if this node leads"),
         }
         result.is_ok()
     }

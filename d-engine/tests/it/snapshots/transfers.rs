@@ -134,3 +134,36 @@ async fn a_leader_that_cannot_build_a_needed_snapshot_hands_over() {
     let is_reported = || leader.report().events.iter().any(|event| event.text.contains("cannot build the snapshot"));
     until("the former leader says why", is_reported).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_of_priority_0_stays_until_the_member_has_replayed_the_log_after_its_snapshot() {
+    let (cluster, first) = without_third(true, |config| {
+        config.snapshot.checkpoints = true;
+        config.snapshot.transfer_bytes_per_s = 1 << 10;
+        config.raft.leader_priority = if config.node.id == 2 { 0 } else { 100 };
+    })
+    .await;
+    let second = cluster.node(2).unwrap();
+    for key in ["a", "b"] {
+        eventually(|| first.put(key, vec![7; 700_000])).await;
+    }
+    let written = first.status().last;
+    purge_beyond(&first, written).await;
+    purge_beyond(&second, written).await;
+    // Node 1 cannot build the snapshot, so it hands over to node 2.
+    std::fs::write(cluster.directory(1).join("snapshots/building"), "").unwrap();
+    let node = cluster.restart(3).await.unwrap();
+    until("a chunk has arrived", || node.status().receiving.is_some_and(|it| it.done == CHUNK_BYTES)).await;
+    drop(node);
+    cluster.shut_down(3).await.unwrap();
+    until("the attempt has ended", || !is_sending(&second)).await;
+    for _ in 0..4 {
+        eventually(|| second.put("later", vec![7; 50_000])).await;
+    }
+    let missed = second.status().last;
+    cluster.narrow(2, 3, 400_000);
+    let node = cluster.restart(3).await.unwrap();
+    until("node 2 has handed over", || !second.is_leader()).await;
+    assert!(node.status().last >= missed, "node 2 has handed over before the member caught up");
+    assert_eq!(snapshots_sent(&second), 1);
+}

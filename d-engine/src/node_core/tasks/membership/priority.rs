@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::Duration;
 
-use d_engine_api::NodeReport;
-use d_engine_raft::NodeId;
+use d_engine_api::{ClientError, NodeReport};
+use d_engine_raft::{NodeId, Status};
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
 
@@ -24,6 +24,10 @@ const WAIT: Duration = Duration::from_secs(10);
 const WAIT_MAX: Duration = Duration::from_secs(600);
 /// A hand-over has failed if its target loses leadership within this time.
 const PROBATION: Duration = Duration::from_secs(60);
+/// How long a leader stays for a member that needs a snapshot, while none is being built or sent. The member may have no room for it.
+const START_PATIENCE: Duration = Duration::from_secs(10);
+/// How long it stays for the replay after a snapshot. On a slow link, a member may always be a little behind.
+const REPLAY_PATIENCE: Duration = Duration::from_secs(600);
 /// Between two observations by a leader.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The same for a leader that may have to hand over.
@@ -37,6 +41,19 @@ struct Priorities {
     previous: (u64, u64),
     /// This node's last hand-over, until another node has replaced its target.
     handed_over: Option<HandOver>,
+    /// Since when this leader has waited for a member without building or sending its snapshot.
+    waiting_since: Option<Instant>,
+}
+
+/// What a leader still has to do for a member that lacks purged entries. The next leader would start over, and may be the one that could
+/// not build the snapshot.
+#[derive(Debug, Clone, Copy)]
+enum Duty {
+    None,
+    /// It is building or sending the snapshot.
+    Work,
+    /// It waits for the member, for at most this long.
+    Wait(Duration),
 }
 
 #[derive(Debug, Default)]
@@ -88,6 +105,7 @@ impl Priorities {
         self.judge_hand_over(seen, now);
         let (term, commit) = std::mem::replace(&mut self.previous, (seen.term, seen.commit));
         let commit = if term == seen.term { commit } else { seen.commit };
+        self.waiting_since.take_if(|_| term != seen.term);
         for node in seen.healthy.keys() {
             self.voters.entry(*node).or_default();
         }
@@ -121,6 +139,14 @@ impl Priorities {
         }
     }
 
+    /// Penalizes the target of a failed transfer. One that may still win its election is judged once the next leader is known.
+    fn note_error(&mut self, hand_over: HandOver, error: &ClientError, has_stepped_down: bool) {
+        match error {
+            ClientError::Unknown if has_stepped_down => self.handed_over = Some(hand_over),
+            _ => self.penalize(hand_over.to),
+        }
+    }
+
     fn penalize(&mut self, node: NodeId) {
         let voter = self.voters.entry(node).or_default();
         voter.penalty = Some((voter.penalty.unwrap_or(WAIT) * 2).min(WAIT_MAX));
@@ -130,6 +156,17 @@ impl Priorities {
     fn learn(&mut self, node: NodeId, priority: u8) {
         let voter = self.voters.entry(node).or_default();
         (voter.priority, voter.is_known) = (Some(priority), true);
+    }
+
+    /// Whether `duty` keeps this node the leader for now.
+    fn must_stay(&mut self, duty: Duty, now: Instant) -> bool {
+        match duty {
+            Duty::Wait(patience) => now - *self.waiting_since.get_or_insert(now) < patience,
+            Duty::None | Duty::Work => {
+                self.waiting_since = None;
+                matches!(duty, Duty::Work)
+            }
+        }
     }
 
     /// Returns the voters that should take over from a leader with priority `own`, best first.
@@ -186,10 +223,8 @@ impl Priorities {
             self.learn(report.status.node, priority(&report));
         }
         let own = core.config.raft.leader_priority;
-        // The next leader would start the transfer over, and may be the one that could not build the snapshot.
-        let is_building = core.snapshots.progress.is_running() && core.snapshots.is_portable_demanded();
-        let must_finish = own > 0 && (is_building || core.view.transfers.is_sending());
-        for to in self.candidates(own, Instant::now()).into_iter().filter(|_| !must_finish) {
+        let must_stay = self.must_stay(Duty::of(core, &status), Instant::now());
+        for to in self.candidates(own, Instant::now()).into_iter().filter(|_| !must_stay) {
             let report = core.fetch_report(to).await.filter(|it| members::is_fit(it) && priority(it) > own);
             if report.is_some_and(|it| it.status.readiness(status.commit).is_ok() && members::can_serve(&it)) {
                 self.hand_over(core, to, status.term).await;
@@ -215,9 +250,35 @@ impl Priorities {
             Ok(Attempt::NotLeader) => {}
             Err(error) if is_passing(&error) => {}
             Err(error) => {
-                self.penalize(to);
+                self.note_error(HandOver { to, term, at: Instant::now() }, &error, !core.leads_in(term));
                 tracing::warn!(node, to, %error, "cannot transfer leadership to a voter with a higher priority");
             }
+        }
+    }
+}
+
+impl Duty {
+    fn of(core: &NodeCore, status: &Status) -> Self {
+        let transfers = &core.view.transfers;
+        let progress = &core.snapshots.progress;
+        let behind = || status.peers.iter().filter(|peer| peer.matched < status.purged.index);
+        let is_needed = behind().any(|peer| peer.silent_for.is_some_and(|time| time <= core.silence_max()));
+        let is_building = progress.is_running() && core.snapshots.is_portable_demanded();
+        let can_build = progress.hang().is_none() && !transfers.cannot_build(status.term);
+        if is_needed && is_building && can_build {
+            Self::Work
+        } else if transfers.is_sending() {
+            // The hold ends if the attempts make no progress. They then no longer renew the wait between them.
+            if transfers.holds_for_receiver() { Self::Work } else { Self::Wait(Duration::MAX) }
+        } else if transfers.holds_for_receiver() {
+            Self::Wait(REPLAY_PATIENCE)
+        } else if is_needed {
+            Self::Wait(START_PATIENCE)
+        } else if behind().any(|peer| peer.silent_for.is_none()) {
+            // A new leader learns what a member needs only from its first response.
+            Self::Wait(core.silence_max())
+        } else {
+            Self::None
         }
     }
 }
@@ -340,6 +401,35 @@ mod tests {
             }
             assert_eq!(model.hand_overs.len(), 2, "{:?}", model.hand_overs);
         }
+    }
+
+    #[test]
+    fn a_leader_stays_while_it_works_for_a_member_and_waits_only_for_a_bounded_time_in_each_term() {
+        let start = Instant::now();
+        let at = |second| start + Duration::from_secs(second);
+        let wait = Duty::Wait(START_PATIENCE);
+        let mut rule = Priorities::default();
+        let steps = [(0, Duty::None), (1, wait), (2, Duty::Work), (900, Duty::Work), (901, wait), (911, wait)];
+        assert_eq!(
+            steps.map(|(second, duty)| rule.must_stay(duty, at(second))),
+            [false, true, true, true, true, false]
+        );
+        rule.observe(&Observation { term: 2, ..Observation::default() }, at(912));
+        assert!(rule.must_stay(wait, at(912)));
+    }
+
+    #[test]
+    fn a_transfer_with_an_unknown_outcome_is_penalized_unless_its_target_wins() {
+        let is_penalized = |has_stepped_down, leader| {
+            let now = Instant::now();
+            let mut rule = Priorities::default();
+            rule.learn(2, 200);
+            rule.note_error(HandOver { to: 2, term: 1, at: now }, &ClientError::Unknown, has_stepped_down);
+            let term = 1 + u64::from(has_stepped_down);
+            rule.observe(&Observation { term, leader: Some(leader), ..Observation::default() }, now);
+            rule.voters[&2].penalty.is_some()
+        };
+        assert_eq!([is_penalized(false, 1), is_penalized(true, 3), is_penalized(true, 2)], [true, true, false]);
     }
 
     #[test]
