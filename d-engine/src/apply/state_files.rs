@@ -25,6 +25,7 @@ pub(crate) struct StateFiles {
     pub(super) snapshots: Arc<SnapshotStore>,
     pub(crate) own_stores: OwnStores,
     estimated_bytes: AtomicU64,
+    portable_bytes: AtomicU64,
     flushing: Mutex<()>,
     has_failed: AtomicBool,
 }
@@ -36,6 +37,7 @@ impl StateFiles {
             snapshots,
             own_stores: OwnStores::Unknown,
             estimated_bytes: AtomicU64::new(0),
+            portable_bytes: AtomicU64::new(0),
             flushing: Mutex::default(),
             has_failed: AtomicBool::new(false),
         }
@@ -150,7 +152,13 @@ impl StateFiles {
         self.estimated_bytes.load(Ordering::Relaxed)
     }
 
+    /// The size of the last portable snapshot that this run has built or installed, or 0.
+    pub(super) fn portable_bytes(&self) -> u64 {
+        self.portable_bytes.load(Ordering::Relaxed)
+    }
+
     pub(super) fn note_portable_bytes(&self, bytes: u64) {
+        self.portable_bytes.store(bytes, Ordering::Relaxed);
         self.estimated_bytes.store(bytes, Ordering::Relaxed);
     }
 

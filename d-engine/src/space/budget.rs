@@ -160,8 +160,16 @@ impl Size {
     }
 
     /// The same for a copy that only a peer, an archive or a backup needs. Its estimate gets no benefit of the doubt.
-    pub(crate) fn on_demand(self) -> Self {
-        Self { least: self.least * DOUBT_FACTOR, frees_nothing: true, ..self }
+    ///
+    /// A compressed or custom state has no estimate, so its data and the size of the last portable snapshot provide one. That can be far
+    /// too high, so it delays the copy without ruling it out.
+    pub(crate) fn on_demand(self, last_portable: u64) -> Self {
+        let expected = match (self.expected, self.data) {
+            (0, 0) => last_portable,
+            (0, data) => last_portable.clamp(data / DOUBT_FACTOR, data),
+            (expected, _) => expected,
+        };
+        Self { expected, least: self.least * DOUBT_FACTOR, frees_nothing: true, ..self }
     }
 }
 
@@ -229,7 +237,7 @@ mod tests {
         let start = Instant::now();
         let attempts = |free| {
             let mut budget = Budget::default();
-            let copy = || Demand { size: demand(100, free).size.on_demand(), ..demand(100, free) };
+            let copy = || Demand { size: demand(100, free).size.on_demand(0), ..demand(100, free) };
             let is_attempted = |minute: &u32| {
                 let now = start + 60 * *minute * SECOND;
                 budget.admit("copying", &[copy()], now).map(|()| budget.note_failure(copy(), now, now)).is_ok()
@@ -238,6 +246,19 @@ mod tests {
         };
         assert!(attempts(90).is_empty());
         assert_eq!(attempts(110), [0, 32, 64, 96]);
+    }
+
+    #[test]
+    fn a_compressed_or_custom_copy_on_demand_is_delayed_by_the_evidence_but_never_ruled_out() {
+        let start = Instant::now();
+        let first_minute = |(data_mib, last_portable_mib, free_mib): (u64, u64, u64)| {
+            let size = Size { data: data_mib << 20, ..Size::default() }.on_demand(last_portable_mib << 20);
+            let copy = [Demand { size, ..demand(data_mib, free_mib) }];
+            let mut budget = Budget::default();
+            (0..100).find(|minute: &u32| budget.admit("copying", &copy, start + 60 * *minute * SECOND).is_ok())
+        };
+        assert_eq!([(400, 0, 90), (400, 1, 90), (400, 300, 200), (0, 300, 200)].map(first_minute), [Some(32); 4]);
+        assert_eq!([(400, 0, 120), (400, 300, 340), (100, 300, 120), (0, 0, 90)].map(first_minute), [Some(0); 4]);
     }
 
     #[test]

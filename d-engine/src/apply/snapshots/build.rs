@@ -148,12 +148,16 @@ impl Snapshots {
 
     /// Describes a copy of the current state.
     fn job(&self) -> Job {
+        let is_on_demand = self.method != Method::Copy && self.store.is_portable_demanded();
+        // A custom state has not been measured before the first snapshot of this run.
+        if is_on_demand && self.files.estimated_bytes() == 0 {
+            self.files.measure();
+        }
         let size = match self.machine.key_value_counts() {
             Some(counts) => Size::of_state(&counts, self.policy.compression != Compression::None),
             None => Size { data: self.last_size().max(self.files.estimated_bytes()), ..Size::default() },
         };
-        let is_on_demand = self.method != Method::Copy && self.store.is_portable_demanded();
-        Job::Build(if is_on_demand { size.on_demand() } else { size })
+        Job::Build(if is_on_demand { size.on_demand(self.files.portable_bytes()) } else { size })
     }
 
     /// Runs a step in the background, and reports its outcome to [`built`](Self::built).
