@@ -28,14 +28,15 @@ use crate::view::transfers::Running;
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 impl NodeCore {
-    /// Takes a snapshot in order to purge the log, which is then no longer kept for a follower that is down.
+    /// Takes a snapshot in order to purge the log, which is then no longer kept for a follower that is down, unless it is to resume a
+    /// transfer. Only an operator's request or a shortage of space justifies that.
     pub(crate) async fn snapshot(&self) -> Result<LogId> {
         self.view.transfers.release(self.applied());
         self.take_snapshot().await
     }
 
     /// Makes a snapshot of the state and waits until it is durable; gives its last entry.
-    async fn take_snapshot(&self) -> Result<LogId> {
+    pub(crate) async fn take_snapshot(&self) -> Result<LogId> {
         let _permit = self.serving()?.admit(Kind::Other, 0)?;
         let request = self.serving()?.snapshot()?;
         let reply = self.snapshots.progress.wait(request, Progress::hang).await.map_err(ClientError::unavailable)?;

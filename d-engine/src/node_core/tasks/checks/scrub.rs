@@ -203,7 +203,7 @@ impl Scrub {
                 found.push(error);
             }
             let node = Arc::clone(&self.node);
-            if let Err(why) = self.wait_for(async move { node.snapshot().await })? {
+            if let Err(why) = self.wait_for(async move { node.take_snapshot().await })? {
                 return Ok(Some(format!("{}; {why}. Fix that, and run `d-engine snapshot make`", found[0])));
             }
         }

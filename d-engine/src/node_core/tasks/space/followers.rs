@@ -201,6 +201,18 @@ mod tests {
     }
 
     #[test]
+    fn a_release_ends_the_wait_for_a_receiver_only_if_it_is_down_after_its_installation() {
+        let start = Instant::now();
+        let need = |matched, responds, released| {
+            let mut follower = Follower::new(matched, start);
+            follower.note_snapshot(Some(30), start);
+            follower.need(responds, &Round { released, ..round(start + INTERVAL) })
+        };
+        assert_eq!([need(30, false, 30), need(30, true, 90), need(5, false, 90)], [after_snapshot(30); 3]);
+        assert_eq!(need(30, false, 90), None);
+    }
+
+    #[test]
     fn nothing_is_kept_for_a_transfer_whose_receiver_has_run_out_of_room() {
         let start = Instant::now();
         let mut follower = Follower::new(5, start);
