@@ -238,7 +238,9 @@ async fn a_voter_that_is_emptied_while_it_rejoins_votes_again_after_all_nodes_ha
         eventually(|| nodes[0].put(format!("{key}"), vec![key; 100_000])).await;
     }
     let purge = async |nodes: &[Node]| {
-        for node in &nodes[..2] {
+        for (node, other) in [(&nodes[0], 2), (&nodes[1], 1)] {
+            // A leader keeps its log for a member that went down during a transfer.
+            make_leader(node, other).await;
             purge_beyond(node, node.status().last).await;
         }
     };

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use d_engine::cluster::MemberStatus;
 use d_engine::file::FileKvStore;
 use d_engine::key_value::AppError;
 use d_engine::mem::MemKvStore;
@@ -11,7 +12,7 @@ use d_engine::storage::{
     Backend, BackendOptions, Bytes, Direction, KeyRange, KvStorageEngine, KvStore, KvView, Result, StoreLimits,
     WriteBatch, WriteOp,
 };
-use d_engine::{ClientError, Delete, Handler, KvCommand, KvStateMachine, NodeConfig, Put, Range, Reason, Txn};
+use d_engine::{ClientError, Delete, Handler, KvCommand, KvStateMachine, Node, NodeConfig, Put, Range, Reason, Txn};
 use d_engine_core::command::{AccessRights, KeySpan};
 
 use crate::support::hooked::{HookedStore, SortedPairs, StoreHooks};
@@ -72,6 +73,13 @@ impl Backend for Small {
     }
 }
 
+/// A leader asks a follower for its limits only once that has responded.
+async fn lead_and_hear_from(leader: &Node, follower: u64) {
+    make_leader(leader, leader.id()).await;
+    let has_responded = |member: &MemberStatus| member.node == follower && member.silent_for_ms.is_some();
+    until("the follower has responded", || leader.status().members.iter().any(has_responded)).await;
+}
+
 async fn rejection<T, F: Future<Output = Result<T, ClientError>>>(write: impl Fn() -> F) -> Reason {
     eventually(|| async {
         match write().await {
@@ -90,7 +98,7 @@ async fn the_key_limit_of_a_follower_applies_until_it_is_removed() {
     let small = builder(cluster.founder(3)).open_state_machine(|_| KvStateMachine::new(small_store()));
     let (one, two, small) = tokio::join!(start(1), start(2), async { small.start().await.unwrap() });
     eventually(|| small.propose(KvCommand::HistoryLimit { keep_ms: Some(0) }.encode())).await;
-    make_leader(&one, 1).await;
+    lead_and_hear_from(&one, 3).await;
 
     // The history stores each zero byte twice.
     let key = |len| vec![0; len];
@@ -164,7 +172,7 @@ async fn the_key_limit_of_a_follower_applies_to_the_rows_of_an_application() {
     let small =
         builder(cluster.founder(2)).open_state_machine(move |_| KvStateMachine::new(small_store()).map(with_app));
     let (one, small) = tokio::try_join!(one.start(), small.start()).unwrap();
-    make_leader(&one, 1).await;
+    lead_and_hear_from(&one, 2).await;
 
     let why = rejection(|| one.app_call("padding", "600")).await;
     assert!(matches!(&why, Reason::App(AppError::Misuse { why }) if why.ends_with("can store 250")), "{why}");
