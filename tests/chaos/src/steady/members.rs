@@ -18,9 +18,13 @@ const SENT_PERCENT_MAX: u64 = 120;
 /// A member that has been replaced, and has caught up.
 pub(super) struct Replacement {
     node: Id,
-    term: u64,
+    /// The terms before the replacement, and when the member had caught up.
+    first_term: u64,
+    last_term: u64,
     /// The snapshots that its predecessor had installed.
     earlier_installs: usize,
+    /// The snapshots that it had installed when it had caught up.
+    installs: usize,
     sent_bytes: u64,
     caught_up_at: Duration,
 }
@@ -62,7 +66,10 @@ pub(super) async fn replace(
     cluster.replace_empty(node).await?;
     cluster.until_caught_up().await?;
     let sent_bytes = traffic.received_by(node) - before;
-    Ok(Replacement { node, term: leader.term, earlier_installs, sent_bytes, caught_up_at: sampler.elapsed() })
+    let caught_up_at = sampler.elapsed();
+    let installs = cluster.nodes.installs(node) - earlier_installs;
+    let last_term = highest_term(cluster).await.max(leader.term);
+    Ok(Replacement { node, first_term: leader.term, last_term, earlier_installs, installs, sent_bytes, caught_up_at })
 }
 
 impl Replacement {
@@ -94,16 +101,21 @@ impl Replacement {
         let needed_bytes = snapshot_bytes + samples.log_bytes(index, self.caught_up_at, node);
         let percent = self.sent_bytes * 100 / needed_bytes;
         report.count("sent to it in percent of its need", percent);
-        let statuses = cluster.statuses().await.into_iter().filter_map(|(_, status)| status.ok());
-        let elections = statuses.map(|status| status.term.saturating_sub(self.term)).max().unwrap_or(0);
+        let elections = highest_term(cluster).await.max(self.last_term) - self.first_term;
         report.count("elections after the restart", elections);
-        if elections == 0 && (installs > 1 || percent > SENT_PERCENT_MAX) {
+        // A later election excuses only later snapshots.
+        let installs = if elections == 0 { installs } else { self.installs };
+        if self.last_term == self.first_term && (installs > 1 || percent > SENT_PERCENT_MAX) {
             report.violations.push(format!(
                 "the replaced node {node} installed {installs} snapshots, and was sent {} bytes for a snapshot and log of {needed_bytes}",
                 self.sent_bytes
             ));
         }
     }
+}
+
+async fn highest_term(cluster: &Cluster) -> u64 {
+    cluster.statuses().await.into_iter().filter_map(|(_, status)| Some(status.ok()?.term)).max().unwrap_or(0)
 }
 
 /// The number after ` name=` in a line of a node's log.

@@ -1,6 +1,7 @@
 //! `--steady`: three nodes take writes as fast as they accept them, and no backlog may keep growing.
 //!
-//! A member restarts and another is replaced in the first third of the run. The other two thirds are compared with each other.
+//! A member restarts and another is replaced in the first third of the run, which is extended until both have caught up. The other two
+//! thirds are compared with each other.
 
 mod backlogs;
 mod load;
@@ -19,7 +20,7 @@ use crate::faults::{Cluster, RECOVERY_TIMEOUT};
 use crate::network::Network;
 use crate::nodes::Nodes;
 use crate::report::Report;
-use backlogs::{Backlog, Samples};
+use backlogs::{Backlog, Samples, Thirds};
 use load::Load;
 use sampler::Sampler;
 
@@ -47,7 +48,7 @@ pub(crate) struct Steady {
         "keep_members", "pause_ms", "trials", "memory_mib", "large",
     ])]
     pub(crate) is_selected: bool,
-    /// How long --steady writes
+    /// How long --steady writes; longer if the members take more than a third of that to catch up
     #[arg(long, default_value_t = 180, value_parser = clap::value_parser!(u64).range(45..=86_400), requires = "steady")]
     pub(crate) seconds: u64,
 }
@@ -75,30 +76,29 @@ impl Steady {
         let duration = Duration::from_secs(self.seconds);
         let sampler = Sampler::new(&cluster, &load);
         let mut rng = Rng::with_seed(report.seed);
-        let mut replacement = None;
-        let faults = async {
+        let script = async {
             let restarted = members::restart(&mut cluster, &mut rng, duration / 12).await?;
-            replacement = Some(members::replace(&mut cluster, restarted, &sampler).await?);
-            loop {
+            let replacement = members::replace(&mut cluster, restarted, &sampler).await?;
+            let thirds = Thirds::new(duration, sampler.elapsed());
+            while sampler.elapsed() < thirds.last.end {
                 cluster.nodes.check()?;
                 sleep(Duration::from_secs(1)).await;
             }
+            Ok((replacement, thirds))
         };
-        let ended: Result<(), String> = tokio::select! {
-            ended = faults => ended,
+        let ended: Result<_, String> = tokio::select! {
+            ended = script => ended,
             why = load.run() => Err(why),
-            () = sampler.run(duration) => Ok(()),
+            () = sampler.run() => unreachable!("it never ends"),
         };
         report.violations.extend(cluster.nodes.panics());
-        ended?;
+        let (replacement, thirds) = ended?;
 
         let samples = sampler.into_samples();
-        describe(&samples, &load, duration, report);
-        report.violations.extend(samples.growing(duration, has_backup));
-        match replacement {
-            Some(replacement) => replacement.judge(&cluster, &samples, report).await,
-            None => report.violations.push("a member had not caught up when the writes ended".to_owned()),
-        }
+        describe(&samples, &load, &thirds, report);
+        report.violations.extend(samples.growing(&thirds, has_backup));
+        report.violations.extend(samples.late_or_missing(&thirds));
+        replacement.judge(&cluster, &samples, report).await;
         report.resident.push(cluster.nodes.resident_max);
         if report.violations.is_empty() {
             check_end(&mut cluster, backup.as_ref(), report).await?;
@@ -108,15 +108,15 @@ impl Steady {
 }
 
 /// Reports the figures of the last two thirds, in which no fault delays an expiry.
-fn describe(samples: &Samples, load: &Load, duration: Duration, report: &mut Report) {
-    eprint!("{}", samples.table(duration));
-    let steady = duration / 3..duration;
+fn describe(samples: &Samples, load: &Load, thirds: &Thirds, report: &mut Report) {
+    eprint!("{}", samples.table(thirds));
+    let steady = thirds.steady();
     report.keys = load.ttl_keys.get();
     report.events = load.events.get();
     report.compacted = load.compacted_watches.get();
     report.count("TTL keys per second", samples.ttl_keys_per_s(&steady) as u64);
     report.count("oldest overdue key in ms", samples.max(Backlog::OverdueKeys, &steady));
-    report.count("latest dead lock in ms", samples.during(&steady).map(|it| it.lock_late_ms).max().unwrap_or(0));
+    report.count("latest dead lock in ms", samples.lock_late_ms(&steady));
     report.count("dead locks released", load.released_locks.get());
     report.count("large deletions", load.deletions.get());
 }

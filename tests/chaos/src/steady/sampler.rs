@@ -20,6 +20,8 @@ use crate::network::{Id, Traffic};
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A follower that lags more than this takes snapshots only between long replays, so its log follows its lag, which is judged instead.
 const CURRENT_LAG_MAX: Duration = Duration::from_secs(3);
+/// The oldest key counts as ageing once the last result of a read is older than this, so that failed or hanging reads cannot hide it.
+const RESULT_AGE_MAX: Duration = Duration::from_secs(3);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Sampler<'a> {
@@ -30,6 +32,7 @@ pub(super) struct Sampler<'a> {
     started: Instant,
     /// The results of linearizable reads, which wait for the writes and so have a loop of their own.
     overdue: Cell<Duration>,
+    overdue_read_at: Cell<Instant>,
     first_revision: Cell<u64>,
     /// Revisions that the store has reached, each with the time by which it had.
     revisions: RefCell<Vec<(u64, Instant)>>,
@@ -45,6 +48,7 @@ impl<'a> Sampler<'a> {
             traffic: cluster.network.traffic(),
             started: Instant::now(),
             overdue: Cell::default(),
+            overdue_read_at: Cell::new(Instant::now()),
             first_revision: Cell::default(),
             revisions: RefCell::default(),
             samples: RefCell::default(),
@@ -59,15 +63,15 @@ impl<'a> Sampler<'a> {
         self.samples.into_inner()
     }
 
-    pub(super) async fn run(&self, duration: Duration) {
+    /// Runs until it is dropped.
+    pub(super) async fn run(&self) {
         let sample = async {
             loop {
                 self.sample().await;
                 sleep(INTERVAL).await;
             }
         };
-        // Only the timeout ends the loops.
-        let _ = timeout(duration, async { tokio::join!(sample, self.read_state()) }).await;
+        tokio::join!(sample, self.read_state());
     }
 
     async fn read_state(&self) {
@@ -78,9 +82,12 @@ impl<'a> Sampler<'a> {
             let range = Range::between(oldest.clone(), end.clone()).limit(1);
             let asked = self.load.started.elapsed();
             let (page, history) = tokio::join!(self.load.client.range(range), self.load.client.history());
-            if let Some(record) = page.ok().and_then(|page| page.records.into_iter().next()) {
-                self.overdue.set(asked.saturating_sub(sent_at(&record.value) + TTL));
-                oldest = record.key;
+            if let Ok(page) = page {
+                let record = page.records.into_iter().next();
+                let due = record.as_ref().map_or(asked, |record| sent_at(&record.value) + TTL);
+                self.overdue.set(asked.saturating_sub(due));
+                self.overdue_read_at.set(Instant::now());
+                oldest = record.map_or(oldest, |record| record.key);
             }
             if let Ok(history) = history {
                 self.first_revision.set(history.first_revision.unwrap_or(0));
@@ -105,12 +112,16 @@ impl<'a> Sampler<'a> {
             commit: leader.status.commit,
             ttl_keys: load.ttl_keys.get(),
             lock_late_ms: lock_late.as_millis() as u64,
+            released_locks: load.released_locks.get(),
+            deletions: load.deletions.get(),
+            compacted_watches: load.compacted_watches.get(),
             received: self.nodes.keys().map(|id| (*id, self.traffic.received_by(*id))).collect(),
             backlogs: BTreeMap::new(),
         };
+        let unobserved = self.overdue_read_at.get().elapsed().saturating_sub(RESULT_AGE_MAX);
         let mut samples = self.samples.borrow_mut();
         for (backlog, age) in [
-            (Backlog::OverdueKeys, self.overdue.get()),
+            (Backlog::OverdueKeys, self.overdue.get() + unobserved),
             (Backlog::History, self.history_age()),
             (Backlog::Watch, load.started.elapsed().saturating_sub(load.watched.get())),
         ] {
