@@ -18,8 +18,8 @@ use crate::directory::{create_file, sync_dir};
 use crate::foreign_text::panic_message;
 use crate::snapshot::{BLOCK_LEN_MAX, SnapshotHeader, SnapshotReader, SnapshotWriter, Steady};
 use crate::{
-    ApplyResult, ChecksumWriter, DigestView, Entry, Error, LogId, Result, SnapshotChecksum, SnapshotMetadata,
-    SnapshotView, StateDigest, StateMachine, UNNAMED_MACHINE,
+    ApplyResult, ChecksumWriter, CommandInfo, DigestView, Entry, Error, LogId, Result, SnapshotChecksum,
+    SnapshotMetadata, SnapshotView, StateDigest, StateMachine, UNNAMED_MACHINE,
 };
 
 /// The name of a snapshot in the directory that it is written into.
@@ -68,6 +68,9 @@ pub trait InMemoryState: Sized + Send + Sync + 'static {
     /// [`query`](InMemoryState::query), to find out whether the state implements that API.
     const MACHINE_NAME: &'static str = UNNAMED_MACHINE;
 
+    /// The version of the commands that this state can apply; see [`StateMachine::machine_version`].
+    const MACHINE_VERSION: u32 = 1;
+
     /// Applies a command and returns the response for the caller that proposed it. Each log entry is applied once, but a command
     /// that a client retries can be in the log more than once. Report an invalid command in the response.
     ///
@@ -98,6 +101,14 @@ pub trait InMemoryState: Sized + Send + Sync + 'static {
     /// Return an error that says what is wrong with the command. Its text is sent to the caller.
     fn check(_command: &[u8]) -> Result<(), Error> {
         Ok(())
+    }
+
+    /// Says whether a command adds data, and which version it needs; see [`StateMachine::describe_command`].
+    ///
+    /// # Errors
+    /// Like [`check`](InMemoryState::check). Return [`Error::Unsupported`] for a command that only a later version can decode.
+    fn describe_command(_command: &[u8]) -> Result<CommandInfo, Error> {
+        Ok(CommandInfo::new())
     }
 
     /// Hashes the whole state, so that consistency checks can compare the replicas. No commands are applied while it runs.
@@ -220,6 +231,10 @@ impl<S: InMemoryState> StateMachine for InMemory<S> {
         Some(S::MACHINE_NAME)
     }
 
+    fn machine_version(&self) -> u32 {
+        S::MACHINE_VERSION
+    }
+
     fn never_waits(&self) -> bool {
         true
     }
@@ -264,6 +279,10 @@ impl<S: InMemoryState> StateMachine for InMemory<S> {
 
     fn check_command(&self, command: &[u8]) -> Result<()> {
         S::check(command)
+    }
+
+    fn describe_command(&self, command: &[u8]) -> Result<CommandInfo> {
+        S::describe_command(command)
     }
 
     fn start(&self) -> Result<()> {

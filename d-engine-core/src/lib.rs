@@ -12,6 +12,7 @@
 //! * [`directory`] creates, locks and fsyncs the directory of a store.
 
 mod backend;
+mod command_info;
 mod digest;
 mod forward;
 mod in_memory;
@@ -31,6 +32,7 @@ pub use async_trait::async_trait;
 pub use backend::{Backend, BackendOption, BackendOptions};
 /// The cheaply cloneable byte buffer used in the traits' signatures.
 pub use bytes::Bytes;
+pub use command_info::CommandInfo;
 // Everything else in d-engine-types is available under this crate's name too, but is documented there.
 #[doc(hidden)]
 pub use d_engine_types::*;

@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use crate::command::AccessControl;
 use crate::{
-    DigestView, Entry, Error, HardState, KvAnswer, KvQuery, LogId, Result, SnapshotChecksum, SnapshotMetadata,
-    StoreLimits,
+    CommandInfo, DigestView, Entry, Error, HardState, KvAnswer, KvQuery, LogId, Result, SnapshotChecksum,
+    SnapshotMetadata, StoreLimits,
 };
 
 /// The [name](StateMachine::machine_name) of the built-in key-value state machine, and of any that accepts its commands and queries.
@@ -84,7 +84,7 @@ pub const UNNAMED_MACHINE: &str = "custom";
 ///
 /// | Panic in | Effect |
 /// |---|---|
-/// | `read_at`, `get`, `watch`, `check_command` | The request is rejected |
+/// | `read_at`, `get`, `watch`, `check_command`, `describe_command` | The request is rejected |
 /// | `begin_snapshot`, `generate_snapshot_data`, [`SnapshotView::write`] | The snapshot fails and is retried. The log grows until one succeeds |
 /// | `begin_digest`, [`DigestView::digest`](crate::DigestView::digest) | This replica is not checked |
 /// | `due`, `leadership` | The node logs an error, and calls the method again after 1 s |
@@ -94,11 +94,11 @@ pub const UNNAMED_MACHINE: &str = "custom";
 ///
 /// | Purpose | Methods |
 /// |---|---|
-/// | Identity and lifecycle | [`machine_name`](Self::machine_name), [`start`](Self::start), [`stop`](Self::stop), [`flush`](Self::flush) |
-/// | Requests | [`read_at`](Self::read_at), [`get`](Self::get), [`get_bytes`](Self::get_bytes), [`check_command`](Self::check_command), [`watch`](Self::watch), [`end_watches`](Self::end_watches) |
+/// | Identity and lifecycle | [`machine_name`](Self::machine_name), [`machine_version`](Self::machine_version), [`start`](Self::start), [`stop`](Self::stop), [`flush`](Self::flush) |
+/// | Requests | [`read_at`](Self::read_at), [`get`](Self::get), [`get_bytes`](Self::get_bytes), [`check_command`](Self::check_command), [`describe_command`](Self::describe_command), [`watch`](Self::watch), [`end_watches`](Self::end_watches) |
 /// | Timed commands | [`leadership`](Self::leadership), [`due`](Self::due) |
 /// | Speed | [`never_waits`](Self::never_waits), [`begin_snapshot`](Self::begin_snapshot) |
-/// | A database of its own | [`has_durable_state`](Self::has_durable_state), [`save_checkpoint`](Self::save_checkpoint) |
+/// | A database of its own | [`has_durable_state`](Self::has_durable_state), [`save_checkpoint`](Self::save_checkpoint), [`reclaim_space`](Self::reclaim_space) |
 /// | Finding damage | [`begin_digest`](Self::begin_digest), [`scrub`](Self::scrub), [`len`](Self::len) |
 /// | Monitoring | [`store_metrics`](Self::store_metrics) |
 /// | Wrapping another state machine | [`wrapped`](Self::wrapped) |
@@ -202,8 +202,14 @@ pub trait StateMachine: Send + Sync + 'static {
         }
     }
 
-    /// Starts the state machine. Called once, before any other method except [`machine_name`](StateMachine::machine_name) and
-    /// [`wrapped`](StateMachine::wrapped).
+    /// Returns the version of this state machine, which starts at 1. Raise it when you add a command or change the effect of one, and
+    /// return the new version for that command from [`describe_command`](Self::describe_command).
+    fn machine_version(&self) -> u32 {
+        self.wrapped().map_or(1, StateMachine::machine_version)
+    }
+
+    /// Starts the state machine. Called once, before any other method except [`machine_name`](StateMachine::machine_name),
+    /// [`machine_version`](StateMachine::machine_version) and [`wrapped`](StateMachine::wrapped).
     fn start(&self) -> Result<(), Error> {
         self.wrapped().map_or(Ok(()), StateMachine::start)
     }
@@ -271,6 +277,15 @@ pub trait StateMachine: Send + Sync + 'static {
         self.wrapped().map_or(Ok(()), |inner| inner.check_command(command))
     }
 
+    /// Says whether a command adds data, and which [version](Self::machine_version) it needs. The node calls this after
+    /// [`check_command`](Self::check_command), and rejects the command if either fails, so it is enough to implement this method.
+    /// It must not block or depend on the state.
+    ///
+    /// Return [`Error::Unsupported`] for a command that only a later version can decode.
+    fn describe_command(&self, command: &[u8]) -> Result<CommandInfo, Error> {
+        self.wrapped().map_or(Ok(CommandInfo::new()), |inner| inner.describe_command(command))
+    }
+
     /// Registers a watcher, without blocking. Event buffering must be bounded and must never block apply.
     fn watch(&self, request: Bytes, sink: Box<dyn WatchSink>) -> Result<(), Error> {
         match self.wrapped() {
@@ -326,6 +341,13 @@ pub trait StateMachine: Send + Sync + 'static {
     /// machine that stores only snapshots.
     fn scrub(&self, scrubber: &mut dyn crate::Scrubber) -> Result<(), Error> {
         self.wrapped().map_or(Ok(()), |inner| inner.scrub(scrubber))
+    }
+
+    /// Returns the space of deleted data to the file system, for example by compacting the database. The node calls this on a
+    /// background thread, while entries are being applied, after deletions on a disk that is short of space. It may cost O(state).
+    /// Return soon after `is_cancelled` returns true.
+    fn reclaim_space(&self, is_cancelled: &dyn Fn() -> bool) -> Result<(), Error> {
+        self.wrapped().map_or(Ok(()), |inner| inner.reclaim_space(is_cancelled))
     }
 
     /// Returns the metrics of the state machine's store. The node calls this every few seconds, on a thread that may block.
@@ -402,12 +424,6 @@ pub trait StateMachine: Send + Sync + 'static {
     #[doc(hidden)]
     fn release_space(&self) -> Result<(), Error> {
         self.wrapped().map_or(Ok(()), StateMachine::release_space)
-    }
-
-    /// Calls [`KvStore::reclaim_space`](crate::KvStore::reclaim_space) on the store that holds the key-value data.
-    #[doc(hidden)]
-    fn reclaim_space(&self, is_cancelled: &dyn Fn() -> bool) -> Result<(), Error> {
-        self.wrapped().map_or(Ok(()), |inner| inner.reclaim_space(is_cancelled))
     }
 
     /// Returns whether this is the built-in key-value state machine, or a wrapper that keeps its name. The node then decodes commands

@@ -307,8 +307,9 @@ pub mod trace {
 pub mod state_machine {
     pub use crate::builder::SharedStateMachine;
     pub use d_engine_core::{
-        ApplyResult, Bytes, DigestView, Entry, EntryKind, Error, InMemory, InMemoryState, KEY_VALUE_MACHINE, LogId,
-        Result, SnapshotChecksum, SnapshotMetadata, SnapshotView, StateDigest, StateMachine, WatchSink, async_trait,
+        ApplyResult, Bytes, CommandInfo, DigestView, Entry, EntryKind, Error, InMemory, InMemoryState,
+        KEY_VALUE_MACHINE, LogId, Result, SnapshotChecksum, SnapshotMetadata, SnapshotView, StateDigest, StateMachine,
+        WatchSink, async_trait,
     };
     /// Low-level: applications that work on bytes. Most programs use the typed `d_engine::app` instead.
     ///

@@ -154,6 +154,7 @@ spy! { StateMachine on KvStateMachine {
     last_applied() -> LogId;
     wrapped() -> Option<&dyn StateMachine>;
     machine_name() -> Option<&str>;
+    machine_version() -> u32;
     start() -> Result<()>;
     stop() -> Result<()>;
     flush() -> Result<()>;
@@ -163,6 +164,7 @@ spy! { StateMachine on KvStateMachine {
     get(key: &[u8]) -> Result<Option<Vec<u8>>>;
     get_bytes(key: &[u8]) -> Result<Option<Bytes>>;
     check_command(command: &[u8]) -> Result<()>;
+    describe_command(command: &[u8]) -> Result<d_engine_core::CommandInfo>;
     watch(request: Bytes, sink: Box<dyn WatchSink>) -> Result<()>;
     end_watches();
     leadership(leads: bool, now: Duration);

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use d_engine::state_machine::{
-    ApplyResult, Bytes, DigestView, Entry, Error, LogId, Result, SnapshotChecksum, SnapshotMetadata, StateMachine,
-    async_trait,
+    ApplyResult, Bytes, CommandInfo, DigestView, Entry, Error, LogId, Result, SnapshotChecksum, SnapshotMetadata,
+    StateMachine, async_trait,
 };
 use d_engine::storage::Scrubber;
 
@@ -70,6 +70,10 @@ impl StateMachine for Documents {
 
     fn check_command(&self, command: &[u8]) -> Result<()> {
         Write::decode(command).map(drop)
+    }
+
+    fn describe_command(&self, command: &[u8]) -> Result<CommandInfo> {
+        Ok(CommandInfo::new().adding_data(Write::decode(command)?.document.is_some()))
     }
 
     async fn apply(&self, chunk: Vec<Entry>) -> Result<Vec<ApplyResult>> {

@@ -187,7 +187,8 @@ pub async fn reset_returns_to_the_start<B: StateMachineBuilder>(builder: &B) -> 
     held()
 }
 
-/// `check_command` accepts valid commands in any state. If it rejects some malformed ones, `apply` must cope with the others.
+/// `check_command` and `describe_command` accept valid commands in any state. If they reject some malformed ones, `apply` must cope
+/// with the others.
 pub async fn checked_commands_can_be_applied<B: StateMachineBuilder>(builder: &B) -> LawResult {
     let why = Why("a command that passes the check enters the log, and stops every replica that cannot apply it");
     let machine = fresh(builder, why).await?;
@@ -195,13 +196,14 @@ pub async fn checked_commands_can_be_applied<B: StateMachineBuilder>(builder: &B
     let mut commands: Vec<_> = (0..valid.len().min(100)).map(|len| valid.slice(..len)).collect();
     commands.extend([[&valid[..], b"\xff"].concat().into(), vec![0xff; valid.len()].into()]);
     let count = commands.len();
-    commands.retain(|command| machine.check_command(command).is_ok());
+    commands.retain(|command| machine.check_command(command).is_ok() && machine.describe_command(command).is_ok());
     if commands.len() == count {
         commands.clear();
     }
     commands.extend([valid.clone(), valid, builder.overwrite(1)]);
     for (index, command) in (1..).zip(commands) {
         why.ok(&format!("check_command({})", command.show()), machine.check_command(&command))?;
+        why.ok(&format!("describe_command({})", command.show()), machine.describe_command(&command))?;
         let applied = machine.apply(vec![Entry::new(index, TERM, EntryKind::Command, &command)]).await;
         why.ok(&format!("applying {}, which check_command() accepts,", command.show()), applied)?;
     }

@@ -172,6 +172,11 @@ impl Run<'_> {
         });
         // The first command is valid. A failing one need not pass the check.
         WHY.ok("check_command()", machine.check_command(&self.reference.script.log[0].data))?;
+        let needed =
+            WHY.ok("describe_command()", machine.describe_command(&self.reference.script.log[0].data))?.version;
+        let version = machine.machine_version();
+        let found = format!("version {version}, and a command that needs version {needed}");
+        WHY.holds("machine_version() is at least the version that its commands need", needed <= version, found)?;
         let results = WHY.ok("apply()", machine.apply(chunk).await)?;
         WHY.equal("the list of indexes in the results", results.iter().map(|result| result.index).collect(), indexes)?;
         if to > self.position {
