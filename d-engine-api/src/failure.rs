@@ -42,6 +42,8 @@ pub enum FailureKind {
     Shortage,
     /// The node has stopped because its leader lacks entries that it has committed. It may hold the only copy of them.
     Ahead,
+    /// The node has stopped at data that only a newer version can apply. Its own data is intact, and it resumes after an upgrade.
+    NeedsUpgrade,
 }
 
 const NAMES: &[(FailureKind, &str)] = &[
@@ -52,6 +54,7 @@ const NAMES: &[(FailureKind, &str)] = &[
     (FailureKind::Shortage, "shortage"),
     (FailureKind::Diverged, "diverged"),
     (FailureKind::Ahead, "ahead"),
+    (FailureKind::NeedsUpgrade, "needs_upgrade"),
     (FailureKind::NotAdmitted, "not_admitted"),
     (FailureKind::Rejoining, "rejoining"),
     (FailureKind::Removed, "removed"),

@@ -27,6 +27,8 @@ pub struct DigestReport {
     pub copied_from: Option<u128>,
     /// The last entry of that snapshot, or else the check that confirmed the latest copy. 0 if there was no copy.
     pub origin_index: u64,
+    /// Whether another version of the state machine has run on this state since a check last found all replicas equal.
+    pub spans_versions: bool,
 }
 
 /// The outcome of a consistency check. `Display` describes it in one clause.
@@ -54,6 +56,9 @@ impl fmt::Display for CheckReport {
             CheckVerdict::Diverged => write!(f, "{} differed from the majority", named(&self.differing)),
             CheckVerdict::NoMajority => f.write_str("the replicas differed, and no majority had the same state"),
             CheckVerdict::AnswersDiffer => f.write_str("the replicas gave different responses to the same commands"),
+            CheckVerdict::VersionsDiffer => {
+                f.write_str("replicas that have run different versions of the state machine differed")
+            }
         }?;
         write!(f, " at entry {}", self.index)
     }
@@ -74,11 +79,14 @@ pub enum CheckVerdict {
     NoMajority,
     /// The state machines responded differently to the same commands, so they are not deterministic.
     AnswersDiffer,
+    /// The replicas differ, and different versions of the state machine have applied their commands. A majority is no evidence then.
+    VersionsDiffer,
 }
 
 impl CheckVerdict {
     /// Every verdict.
-    pub const ALL: &[Self] = &[Self::Equal, Self::Incomplete, Self::Diverged, Self::NoMajority, Self::AnswersDiffer];
+    pub const ALL: &[Self] =
+        &[Self::Equal, Self::Incomplete, Self::Diverged, Self::NoMajority, Self::AnswersDiffer, Self::VersionsDiffer];
 
     /// Returns the name that is used in JSON, in metrics and on the wire.
     pub fn name(self) -> &'static str {
@@ -88,6 +96,7 @@ impl CheckVerdict {
             Self::Diverged => "diverged",
             Self::NoMajority => "no_majority",
             Self::AnswersDiffer => "answers_differ",
+            Self::VersionsDiffer => "versions_differ",
         }
     }
 
@@ -99,6 +108,11 @@ impl CheckVerdict {
     /// Returns whether the check found a difference.
     pub fn is_alarm(self) -> bool {
         !matches!(self, Self::Equal | Self::Incomplete)
+    }
+
+    /// Returns whether the replicas differ, and the check cannot tell which of them is correct.
+    pub fn is_dispute(self) -> bool {
+        matches!(self, Self::NoMajority | Self::VersionsDiffer)
     }
 }
 

@@ -65,6 +65,11 @@ pub struct NodeReport {
     pub member_levels: Vec<MemberLevel>,
     /// The keys and values of the settings that should be the same on all members. Empty for releases that do not report them.
     pub shared_settings: Vec<(String, String)>,
+    /// The [version](d_engine_core::StateMachine::machine_version) of the node's state machine. `None` while the node is starting, and
+    /// for releases up to 0.3.5, which count as version 1.
+    pub machine_version: Option<u32>,
+    /// The lowest version of the state machine that can run on the node's data. `None` if `machine_version` is.
+    pub needed_machine_version: Option<u32>,
 }
 
 impl NodeReport {

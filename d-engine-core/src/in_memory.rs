@@ -72,11 +72,11 @@ pub trait InMemoryState: Sized + Send + Sync + 'static {
     const MACHINE_VERSION: u32 = 1;
 
     /// Applies a command and returns the response for the caller that proposed it. Each log entry is applied once, but a command
-    /// that a client retries can be in the log more than once. Report an invalid command in the response.
+    /// that a client retries can be in the log more than once. If a command fails, for example on a constraint, say so in the response.
     ///
-    /// A panic stops this replica, and none of the current chunk counts as applied. That is the right reaction to a command that
-    /// only a newer version can decode. A command that panics in every version stops every replica, so reject it in
-    /// [`check`](InMemoryState::check).
+    /// **Never skip a command that you cannot decode**, because a newer version on another replica may have applied it. Panic
+    /// instead: this replica stops until it is upgraded, and none of the current chunk counts as applied. Reject malformed commands
+    /// in [`describe_command`](InMemoryState::describe_command), so that they never reach the log.
     fn apply(&mut self, command: &[u8]) -> Bytes;
 
     /// Evaluates a query from `Node::read`. No commands are applied while it runs. A panic fails only this read.

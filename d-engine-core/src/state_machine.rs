@@ -77,8 +77,9 @@ pub const UNNAMED_MACHINE: &str = "custom";
 ///
 /// Returning `Err` means that this replica's storage has failed, and stops the replica. The exceptions are [`Error::NoSpace`] and
 /// [`Error::Shortage`] (see [`Error::unavailable`]): the engine waits and retries the same call. When a *command* fails,
-/// report that in its result, which must be the same on every replica; the other entries in the chunk are unaffected. Return
-/// `Unsupported` for a command whose version is newer than the code.
+/// report that in its result, which must be the same on every replica; the other entries in the chunk are unaffected. **Never skip a command
+/// that you cannot decode**, because a newer version on another replica may have applied it. Return [`Error::Unsupported`], which stops
+/// this replica until it is upgraded.
 ///
 /// A panic in `apply` stops the replica. Elsewhere it has a smaller effect, unless it poisons a lock that `apply` needs:
 ///

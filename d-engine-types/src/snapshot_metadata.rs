@@ -29,12 +29,23 @@ pub struct SnapshotMetadata {
     /// Whether `checksum` matched the SHA-256 of the file while the node received it. A state machine need not hash it again, if its
     /// format detects damage since then, for example with a CRC of each block. This field is not stored, sent or compared.
     pub is_checksum_verified: bool,
+    /// The lowest version of the state machine that may install the snapshot. `None` until the cluster uses a version above 1.
+    pub needed_version: Option<u32>,
 }
 
 impl PartialEq for SnapshotMetadata {
     fn eq(&self, other: &Self) -> bool {
-        let Self { last_included, membership, checksum, size, cluster, group, is_directory, is_checksum_verified: _ } =
-            self;
+        let Self {
+            last_included,
+            membership,
+            checksum,
+            size,
+            cluster,
+            group,
+            is_directory,
+            needed_version,
+            is_checksum_verified: _,
+        } = self;
         *last_included == other.last_included
             && *membership == other.membership
             && *checksum == other.checksum
@@ -42,12 +53,15 @@ impl PartialEq for SnapshotMetadata {
             && *cluster == other.cluster
             && *group == other.group
             && *is_directory == other.is_directory
+            && *needed_version == other.needed_version
     }
 }
 
 const VERSION: u8 = 1;
 /// The version for a directory. The fields are the same, but 0.3.4 and earlier must refuse the snapshot instead of taking it for a file.
 const DIRECTORY_VERSION: u8 = 2;
+/// The version with a `needed_version`, which 0.3.5 and earlier must refuse. It ends with `is_directory u8 | needed_version u32`.
+const NEEDING_VERSION: u8 = 3;
 
 impl SnapshotMetadata {
     /// Creates the metadata for a snapshot file.
@@ -59,7 +73,11 @@ impl SnapshotMetadata {
     /// Encodes the value with a version and a checksum.
     pub fn encode(&self) -> Bytes {
         let mut out = vec![0u8; 4];
-        out.push(if self.is_directory { DIRECTORY_VERSION } else { VERSION });
+        out.push(match self.needed_version {
+            Some(_) => NEEDING_VERSION,
+            None if self.is_directory => DIRECTORY_VERSION,
+            None => VERSION,
+        });
         out.extend_from_slice(&self.last_included.term.to_le_bytes());
         out.extend_from_slice(&self.last_included.index.to_le_bytes());
         out.extend_from_slice(self.checksum.as_ref());
@@ -69,6 +87,10 @@ impl SnapshotMetadata {
         let membership = self.membership.encode();
         out.extend_from_slice(&(membership.len() as u32).to_le_bytes());
         out.extend_from_slice(&membership);
+        if let Some(needed) = self.needed_version {
+            out.push(self.is_directory.into());
+            out.extend_from_slice(&needed.to_le_bytes());
+        }
         seal(out)
     }
 
@@ -77,14 +99,18 @@ impl SnapshotMetadata {
     /// # Errors
     /// Returns `Corrupt` for malformed bytes and `Unsupported` for a newer version.
     pub fn decode(bytes: &[u8]) -> Result<Self> {
-        let is_directory = bytes.get(4) == Some(&DIRECTORY_VERSION);
-        let mut reader = unseal(bytes, "snapshot metadata", if is_directory { DIRECTORY_VERSION } else { VERSION })?;
+        let version = bytes.get(4).map_or(VERSION, |version| (*version).clamp(VERSION, NEEDING_VERSION));
+        let mut reader = unseal(bytes, "snapshot metadata", version)?;
         let term = reader.u64()?;
         let last_included = LogId::new(term, reader.u64()?);
         let mut checksum = [0; 32];
         checksum.copy_from_slice(reader.take(32)?);
         let (size, cluster, group) = (reader.u64()?, reader.u128()?, reader.u64()?);
         let membership = Membership::decode(reader.bytes()?)?;
+        let (is_directory, needed_version) = match version {
+            NEEDING_VERSION => (reader.u8()? != 0, Some(reader.u32()?)),
+            _ => (version == DIRECTORY_VERSION, None),
+        };
         reader.finish()?;
         Ok(Self {
             last_included,
@@ -95,6 +121,7 @@ impl SnapshotMetadata {
             group,
             is_directory,
             is_checksum_verified: false,
+            needed_version,
         })
     }
 }
@@ -178,7 +205,7 @@ mod tests {
             assert!(SnapshotMetadata::decode(&bytes[..place]).is_err(), "cut at {place}");
         }
         let mut newer = bytes.to_vec();
-        newer[4] = 3;
+        newer[4] = 4;
         let newer = seal(newer);
         assert!(matches!(SnapshotMetadata::decode(&newer), Err(Error::Unsupported { .. })));
     }

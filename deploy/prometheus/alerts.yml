@@ -57,7 +57,7 @@ groups:
           description: "The node does not participate until it is restarted. `d-engine status` shows the cause, and `d-engine log check DIR` verifies its log."
 
       - alert: DEngineReplicasDiffer
-        expr: max by (job, verdict) (d_engine_check_verdict{verdict=~"diverged|no_majority|answers_differ"}) == 1
+        expr: max by (job, verdict) (d_engine_check_verdict{verdict=~"diverged|no_majority|answers_differ|versions_differ"}) == 1
         labels:
           severity: critical
         annotations:

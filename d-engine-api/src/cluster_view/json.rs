@@ -56,6 +56,8 @@ impl NodeReport {
         fields["listeners"] = self.listeners.iter().map(listener).collect();
         fields["leader_priority"] = self.leader_priority.into();
         fields["application_version"] = self.app.as_ref().map(|app| app.version).into();
+        fields["machine_version"] = self.machine_version.into();
+        fields["needed_machine_version"] = self.needed_machine_version.into();
         fields["digest"] = self.digest.as_ref().map(digest).into();
         fields["check"] = self.check.as_ref().map(check).into();
         fields["scrub"] = self.scrub.as_ref().map(scrub).into();

@@ -13,6 +13,7 @@ mod notes;
 mod observer;
 mod settings;
 mod verify;
+mod versions;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -17,7 +17,7 @@ const REPAIR_NOTES_MAX: usize = 5;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterNote {
-    /// `identity`, `consistency`, `scrub`, `repair`, `backup`, `priority`, `settings` or `application`.
+    /// `identity`, `consistency`, `scrub`, `repair`, `backup`, `priority`, `settings`, `application` or `state machine`.
     pub topic: &'static str,
     /// Whether an operator needs to act.
     pub level: NoteLevel,
@@ -52,7 +52,7 @@ impl ClusterNote {
 
 impl ClusterView {
     /// Describes duplicate and superseded members, the last consistency check and scrub, the latest repairs, the backup, unequal
-    /// leader priorities, settings that differ, and the application.
+    /// leader priorities, settings that differ, the application, and the versions of a custom state machine.
     pub fn notes(&self) -> Vec<ClusterNote> {
         let mut notes = self.identity_notes();
         notes.extend(self.check_note());
@@ -62,6 +62,7 @@ impl ClusterView {
         notes.extend(self.priority_note());
         notes.extend(self.settings_notes());
         notes.extend(self.app_notes());
+        notes.extend(self.version_note());
         notes
     }
 

@@ -43,6 +43,7 @@ impl NodeStatus {
             FailureKind::Damaged => "the node has damaged data",
             FailureKind::Backend => "the store is unavailable, or has failed",
             FailureKind::Shortage => "writes are blocked until file descriptors or memory become available",
+            FailureKind::NeedsUpgrade => "the node has stopped at data that needs a newer version; upgrade it",
             FailureKind::Other if self.role == "failed" => "the node has stopped after an error",
             FailureKind::Other
             | FailureKind::Diverged

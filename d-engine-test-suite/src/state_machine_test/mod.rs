@@ -56,7 +56,7 @@ pub trait StateMachineBuilder: Send + Sync {
     }
 
     /// Returns a command that fails and changes nothing, or `None` if no command can fail. The default is a built-in
-    /// compare-and-swap, or `None` for custom commands.
+    /// compare-and-swap, or `None` for custom commands. It must be well-formed: `apply` must stop at a command that it cannot decode.
     fn failing_command(&self) -> Option<Bytes> {
         has_built_in_commands(self).then(entries::failing)
     }

@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel}
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use d_engine_api::DigestReport;
+use d_engine_api::{CheckVerdict, DigestReport};
 use d_engine_core::{
     ApplyResult, DigestView, Entry, Error, LogId, Result, StateDigest, StateMachine, checksum, release_free_memory,
 };
@@ -112,7 +112,21 @@ impl Checks {
                     self.begin(entry.index, answers, machine);
                 }
             }
-            Ok(Mark::Verdict { report, majority }) => {
+            Ok(Mark::Verdict { mut report, mut majority, version }) => {
+                // The leader has not allowed for this replica's version if it missed the replica, or runs a release up to 0.3.5.
+                let versions = &self.replica.view.versions;
+                if version != versions.own() || versions.spans_versions() {
+                    majority = None;
+                    if report.verdict == CheckVerdict::Diverged
+                        && report.differing.contains(&self.replica.node)
+                        && !is_replayed
+                    {
+                        report.verdict = CheckVerdict::VersionsDiffer;
+                    }
+                }
+                if report.verdict == CheckVerdict::Equal {
+                    self.replica.note_agreement(report.index);
+                }
                 let (node, index, verdict) = (self.replica.node, report.index, report.verdict.name());
                 if !is_replayed {
                     tracing::info!(node, index, verdict, "consistency check finished");
@@ -128,6 +142,7 @@ impl Checks {
             Ok(Mark::Confirmed { index, digest }) => {
                 self.replica.compare(index, |comparison| comparison.confirmed = Some(digest));
             }
+            Ok(Mark::Needs { .. }) => {}
             Err(error) => tracing::debug!(index = entry.index, %error, "skipping the payload of a no-op entry"),
         }
     }
@@ -136,6 +151,7 @@ impl Checks {
         *lock(&self.replica.comparison) = Comparison { index, ..Comparison::default() };
         let mut report = DigestReport::default();
         (report.index, report.is_running) = (index, true);
+        report.spans_versions = self.replica.view.versions.spans_versions();
         (report.answers_since, report.answers_crc) =
             (answers.map_or(0, |(since, _)| since), answers.map(|(_, crc)| crc));
         if let Some(events) = self.replica.events.upgrade() {
@@ -265,6 +281,14 @@ impl Replica {
             Ok(digest) => self.compare(index, |comparison| comparison.own = Some(digest)),
             Err(Error::Unsupported { .. }) => {}
             Err(error) => tracing::warn!(node = self.node, index, %error, "this replica could not compute its digest"),
+        }
+    }
+
+    /// Handles the verdict that all replicas were equal at `index`. It says nothing about a version that has started since.
+    fn note_agreement(&self, index: u64) {
+        let has_taken_part = lock(&self.comparison).index == index;
+        if has_taken_part && let Err(error) = self.view.versions.note_agreement() {
+            tracing::warn!(node = self.node, %error, "cannot record that a check has found all replicas equal");
         }
     }
 

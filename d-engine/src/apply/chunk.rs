@@ -87,6 +87,9 @@ impl Applier {
                 self.apply_chunk(first, rest[0].index - 1, entries, events)?;
                 first = rest[0].index;
             }
+            if let Some(version) = Mark::version_in(&rest[0]) {
+                self.require_version(version, rest[0].id(), events)?;
+            }
             self.promotions.apply(&rest[0]);
             if let Some(checks) = &mut self.checks {
                 checks.reached(&rest[0], &rest[1..], &*self.machine);
@@ -120,7 +123,8 @@ impl Applier {
         let mut applied = Some(applied);
         let queue = Arc::clone(&self.snapshots.queue);
         let attempt = || applied.take().unwrap_or_else(|| self.apply_again(chunk));
-        let results = retry_while_short("applying", events, || is_over(&queue), attempt)?;
+        let results = retry_while_short("applying", events, || is_over(&queue), attempt);
+        let results = results.map_err(|error| self.blame_command(chunk.first, chunk.last, error))?;
         if let Some(applied) = self.unrecorded(chunk) {
             self.retry(events, || advance(&*self.machine, applied))?;
         }
@@ -161,8 +165,10 @@ impl Applier {
                 return Ok(());
             }
             Ok(Attempt::Waits(commands)) => commands,
-            // Leave the retries to the apply thread, which is allowed to block.
-            Err(error) if error.severity() == Severity::Retryable => begun(std::future::ready(Err(error))),
+            // Leave the retries, and the search for a command that cannot be decoded, to the apply thread, which is allowed to block.
+            Err(error) if error.severity() == Severity::Retryable || !self.machine.is_key_value() => {
+                begun(std::future::ready(Err(error)))
+            }
             Err(error) => return Err(error),
         };
         self.unfinished = Some(Unfinished { chunk, commands, rest: Vec::new() });

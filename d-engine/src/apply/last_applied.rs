@@ -7,6 +7,7 @@ use d_engine_core::{Entry, Error, LogId, LogSummary, SnapshotChecksum, SnapshotM
 
 use super::machine::built_in;
 use crate::util::fs::entries;
+use crate::view::versions::check_version;
 
 /// Applies commands outside a running node. Blocks.
 pub(crate) async fn apply_and_advance(machine: &dyn StateMachine, commands: Vec<Entry>) -> Result<(), Error> {
@@ -96,6 +97,7 @@ pub(crate) async fn install_snapshot(
     metadata: &SnapshotMetadata,
     path: PathBuf,
 ) -> Result<(), Error> {
+    check_version(machine, "the snapshot", metadata.needed_version.unwrap_or(1))?;
     machine.apply_snapshot_from_file(metadata, path).await?;
     follow_snapshot(machine, metadata.last_included)
 }

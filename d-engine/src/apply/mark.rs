@@ -1,4 +1,4 @@
-//! The log entries of a consistency check.
+//! The log entries of a consistency check, and the one that precedes the first command of a new version of the state machine.
 //!
 //! They are no-ops with a payload, which released versions store, replicate and skip. A payload that this version cannot decode is
 //! skipped too.
@@ -11,23 +11,29 @@ const VERSION: u8 = 1;
 const CHECK: u8 = 1;
 const VERDICT: u8 = 2;
 const CONFIRMED: u8 = 3;
+const VERSIONED_VERDICT: u8 = 4;
+const NEEDS: u8 = 5;
 /// The code of a verdict is its position in this list.
-const VERDICTS: [CheckVerdict; 5] = [
+const VERDICTS: [CheckVerdict; 6] = [
     CheckVerdict::Incomplete,
     CheckVerdict::Equal,
     CheckVerdict::Diverged,
     CheckVerdict::NoMajority,
     CheckVerdict::AnswersDiffer,
+    CheckVerdict::VersionsDiffer,
 ];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Mark {
     /// Every replica measures its state at this entry.
     Check,
-    /// The leader has compared the measurements. `majority` is the digest on which a majority of the voters agree.
-    Verdict { report: CheckReport, majority: Option<StateDigest> },
+    /// The leader has compared the measurements. `majority` is the digest on which a majority of the voters agree, and
+    /// `version` that of their state machine.
+    Verdict { report: CheckReport, majority: Option<StateDigest>, version: u32 },
     /// A copy that had `digest` at the check at `index` has a vote of its own from now on.
     Confirmed { index: u64, digest: StateDigest },
+    /// Every member has reported this version of the state machine, and the following commands may need it.
+    Needs { version: u32 },
 }
 
 impl Mark {
@@ -35,20 +41,33 @@ impl Mark {
         entry.kind == EntryKind::Noop && !entry.data.is_empty()
     }
 
+    /// Returns the version if `entry` is a [`Mark::Needs`].
+    pub(crate) fn version_in(entry: &Entry) -> Option<u32> {
+        match Self::is_in(entry).then(|| Self::decode(&entry.data))? {
+            Ok(Self::Needs { version }) => Some(version),
+            _ => None,
+        }
+    }
+
     /// `version u8 = 1 | tag u8`. A verdict continues with `index u64 | time u64 | verdict u8 | differing | unchecked`, where a list
     /// is `count u32 | node u64…`, and with `scheme u32 | sha256` if there is a majority. A confirmation continues with
-    /// `index u64 | scheme u32 | sha256`. Numbers are little-endian.
+    /// `index u64 | scheme u32 | sha256`, and `Needs` with `version u32`. For a state machine above version 1, a verdict has another
+    /// tag and starts with that `version u32`, so that releases up to 0.3.5 skip it. Numbers are little-endian.
     pub(crate) fn encode(&self) -> Bytes {
-        let (report, majority) = match self {
+        let (report, majority, version) = match self {
             Self::Check => return Bytes::from_static(&[VERSION, CHECK]),
             Self::Confirmed { index, digest: StateDigest { scheme, sha256 } } => {
                 return [&[VERSION, CONFIRMED][..], &index.to_le_bytes(), &scheme.to_le_bytes(), sha256]
                     .concat()
                     .into();
             }
-            Self::Verdict { report, majority } => (report, majority),
+            Self::Needs { version } => return [&[VERSION, NEEDS][..], &version.to_le_bytes()].concat().into(),
+            Self::Verdict { report, majority, version } => (report, majority, *version),
         };
-        let mut out = vec![VERSION, VERDICT];
+        let mut out = match version {
+            1 => vec![VERSION, VERDICT],
+            _ => [&[VERSION, VERSIONED_VERDICT][..], &version.to_le_bytes()].concat(),
+        };
         out.put_u64_le(report.index);
         out.put_u64_le(report.at_ms);
         out.put_u8(VERDICTS.iter().position(|verdict| *verdict == report.verdict).unwrap_or_default() as u8);
@@ -67,7 +86,8 @@ impl Mark {
         let unknown = || Error::unsupported("a consistency check of a newer version");
         let mut reader = match data {
             [VERSION, CHECK] => return Ok(Self::Check),
-            [VERSION, VERDICT, rest @ ..] => Reader::new(rest, "verdict of a consistency check"),
+            [VERSION, VERDICT | VERSIONED_VERDICT, rest @ ..] => Reader::new(rest, "verdict of a consistency check"),
+            &[VERSION, NEEDS, a, b, c, d] => return Ok(Self::Needs { version: u32::from_le_bytes([a, b, c, d]) }),
             [VERSION, CONFIRMED, rest @ ..] => {
                 let mut reader = Reader::new(rest, "confirmation of a consistency check");
                 let (index, digest) = (reader.u64()?, read_digest(&mut reader)?);
@@ -75,6 +95,7 @@ impl Mark {
             }
             _ => return Err(unknown()),
         };
+        let version = if data[1] == VERSIONED_VERDICT { reader.u32()? } else { 1 };
         let mut report = CheckReport::default();
         (report.index, report.at_ms) = (reader.u64()?, reader.u64()?);
         report.verdict = *VERDICTS.get(usize::from(reader.u8()?)).ok_or_else(unknown)?;
@@ -85,7 +106,7 @@ impl Mark {
         }
         let majority = if reader.rest().is_empty() { None } else { Some(read_digest(&mut reader)?) };
         reader.finish()?;
-        Ok(Self::Verdict { report, majority })
+        Ok(Self::Verdict { report, majority, version })
     }
 }
 
@@ -103,7 +124,7 @@ mod tests {
     fn marks_of_version_1_stay_readable_and_others_are_errors() {
         let mut report = CheckReport::default();
         (report.index, report.at_ms, report.verdict, report.differing) = (5, 6, CheckVerdict::Diverged, vec![3]);
-        let verdict = Mark::Verdict { report, majority: Some(StateDigest { scheme: 1, sha256: [9; 32] }) };
+        let verdict = Mark::Verdict { report, majority: Some(StateDigest { scheme: 1, sha256: [9; 32] }), version: 1 };
         let [five, six, three] = [5, 6, 3].map(u64::to_le_bytes);
         let golden = [&[1, 2][..], &five, &six, &[2, 1, 0, 0, 0], &three, &[0; 4], &[1, 0, 0, 0], &[9; 32]].concat();
         let confirmed = Mark::Confirmed { index: 5, digest: StateDigest { scheme: 1, sha256: [9; 32] } };

@@ -20,6 +20,7 @@ pub(crate) mod snapshots;
 pub(crate) mod state_files;
 pub(crate) mod ticks;
 mod trimmer;
+mod versions;
 mod waiters;
 pub(crate) mod worker;
 
@@ -27,6 +28,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use d_engine_api::FailureKind;
 use d_engine_core::{Error, LogId, LogStore, Severity, StateMachine};
 use d_engine_raft::Input;
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -37,6 +39,7 @@ use crate::disk::shortage::retry_while_short;
 use crate::event_loop::{EventLoop, Refusal};
 use crate::util::queue::Sleep;
 use crate::view::promotions::Promotions;
+use crate::view::versions::Versions;
 use access_floor::AccessFloor;
 use checks::Checks;
 use chunk::Unfinished;
@@ -79,6 +82,7 @@ pub(crate) struct Applier {
     pub(crate) checks: Option<Checks>,
     /// Records the learners that are meant to vote.
     pub(crate) promotions: Arc<Promotions>,
+    versions: Arc<Versions>,
     pub(crate) is_installing: Arc<AtomicBool>,
     /// Records access changes before they are applied.
     pub(crate) access_floor: Arc<AccessFloor>,
@@ -126,6 +130,7 @@ impl Applier {
             snapshots,
             checks: None,
             promotions: Arc::default(),
+            versions: Arc::clone(&clock.versions),
             is_installing: Arc::default(),
             access_floor: Arc::default(),
             clock,
@@ -275,7 +280,10 @@ impl Applier {
             }
             Err(error) => {
                 let failed = FailedApply::new(first..=last, &error);
-                let why = failed.to_string();
+                let mut why = failed.to_string();
+                if matches!(error, Error::Unsupported { .. }) {
+                    why += ". The node has skipped nothing, and resumes after an upgrade";
+                }
                 tracing::error!(%why, "this node has failed and is no longer participating in the cluster");
                 // Report the failure before replying, so that a caller that retries sees the cause.
                 match error {
@@ -285,6 +293,7 @@ impl Applier {
                     Error::Corrupt { .. } if !recurs(events, &failed) => {
                         events.report_damage(Damage::State, why.clone());
                     }
+                    Error::Unsupported { .. } => events.report_failure(FailureKind::NeedsUpgrade, why.clone()),
                     _ => events.report_storage_error(&error, why.clone()),
                 }
                 self.fail(why);
@@ -295,6 +304,10 @@ impl Applier {
     /// Replaces the state with a received snapshot. If the state machine rejects the file, the old state remains.
     fn install(&mut self, last_included: LogId, events: &EventLoop) {
         self.checks.iter_mut().for_each(Checks::interrupt);
+        let needed = self.snapshots.store.marked().and_then(|(record, _)| record.metadata.needed_version);
+        if let Err(error) = self.require_version(needed.unwrap_or(1), last_included, events) {
+            return self.report(last_included.index, last_included.index, Err(error), events);
+        }
         let files = Arc::clone(&self.snapshots.files);
         let _no_flush = match files.wait_to_install(self.machine.key_value_counts()) {
             Ok(guard) => guard,

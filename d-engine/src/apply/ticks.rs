@@ -13,6 +13,7 @@ use crate::event_loop::{Applied, EventLoop, NotAccepted, Refusal, ReplyReceiver}
 use crate::util::clock::Clock;
 use crate::util::threads::catch;
 use crate::view::Leadership;
+use crate::view::versions::Versions;
 
 /// The interval between ticks.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -31,6 +32,8 @@ pub(crate) struct Ticks {
     leadership: watch::Receiver<Leadership>,
     /// The term of the last applied entry.
     applied_term: u64,
+    /// Holds back the commands of a version that the cluster does not use yet.
+    pub(crate) versions: Arc<Versions>,
     next: Duration,
     /// The earliest time for an extra tick; `None` without background work.
     next_extra: Option<Duration>,
@@ -47,6 +50,7 @@ impl Ticks {
             clock,
             leadership,
             applied_term: 0,
+            versions: Arc::default(),
             next: Duration::ZERO,
             next_extra: None,
             idle_at: None,
@@ -98,7 +102,8 @@ impl Ticks {
         // No call changes the replicated state. If a panic stopped this node, it would stop every later leader too.
         let ticked = catch(|| {
             machine.leadership(leads, now);
-            let due = if leads && is_regular && commands.is_empty() { machine.due(now) } else { Vec::new() };
+            let mut due = if leads && is_regular && commands.is_empty() { machine.due(now) } else { Vec::new() };
+            due.retain(|command| self.versions.admits(machine, command));
             (due, machine.key_value_counts().is_some_and(|counts| counts.has_background_work))
         });
         // The intervals start now. Otherwise, after a tick that outlasts them, every chunk would wait for another tick.

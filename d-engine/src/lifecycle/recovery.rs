@@ -22,6 +22,7 @@ use crate::snapshots::store::check::verify;
 use crate::snapshots::store::{Configuration, Record, SnapshotStore, volatile};
 use crate::util::clock::Clock;
 use crate::util::fs::parent;
+use crate::view::versions::{self, check_version};
 use crate::{NodeConfig, StartupError};
 
 /// A consensus core that is ready to run.
@@ -69,6 +70,14 @@ pub(crate) fn recover(
     let stage = repair.as_ref().map(|marker| marker.stage);
     let hard_state = unless_panic(dir, || stores.meta.load_hard_state());
     let hard_state = hard_state.map_err(StartupStep::ReadingHardState.failed())?;
+    let check_version = |needed| {
+        check_version(stores.machine, "the data directory", needed).map_err(StartupStep::StartingMachine.failed())
+    };
+    // A directory that belongs to no cluster has been emptied, and learns the version from the cluster that it joins.
+    let is_member = hard_state.and_then(|state| state.identity).is_some_and(|identity| identity.cluster != 0);
+    let needed = if is_member && !stores.is_volatile { versions::Stored::read(dir).map(|it| it.needed) } else { Ok(1) };
+    let needed = needed.map_err(StartupStep::OpeningDirectory.failed())?;
+    check_version(needed)?;
     stores.machine.start().map_err(StartupStep::StartingMachine.failed())?;
     let recover = || -> Result<Recovered, StartupError> {
         let mut names = machine_name::of(dir, stores.machine)?;
@@ -79,6 +88,8 @@ pub(crate) fn recover(
         let cluster = hard_state.and_then(|state| state.identity).map_or(0, |identity| identity.cluster);
         claim_state(dir, stores.machine, cluster).map_err(StartupStep::StartingMachine.failed())?;
         let snapshots = Arc::new(open_snapshots(config, stores.is_volatile, cluster)?);
+        snapshots.require_version(needed);
+        check_version(snapshots.needed_version())?;
         let is_name_missing = match recorded {
             Some(recorded) => recorded != names.state_machine,
             None if stores.is_volatile => false,

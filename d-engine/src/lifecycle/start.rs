@@ -50,6 +50,7 @@ use crate::util::clock::Clock;
 use crate::util::queue::Queue;
 use crate::util::threads::spawn;
 use crate::view::View;
+use crate::view::versions::{Versions, version_of};
 use crate::{NodeConfig, StartupError};
 
 /// What a node is started with, checked.
@@ -97,7 +98,7 @@ async fn run(setup: Setup) -> Started {
     }
     let can_be_called = router.is_none() && can_be_called(&config);
     let listener = listen(&mut config, router.is_none()).await?;
-    let (recovered, journal, machine, replay_guard) = {
+    let (recovered, journal, machine, replay_guard, versions) = {
         let (config, clock, runtime) = (config.clone(), Arc::clone(&clock), Handle::current());
         let (log, meta, machine) = (Arc::clone(&log), Arc::clone(&meta), Arc::clone(&machine));
         let held: Vec<_> = dir.iter().flat_map(|dir| std::iter::once(dir).chain(&store_dirs)).cloned().collect();
@@ -139,9 +140,14 @@ async fn run(setup: Setup) -> Started {
             finish_repair(&journal, recovered.repair.as_ref());
             let state = State { machine: &*machine, log: &*log, snapshots: &recovered.snapshots, runtime: &runtime };
             let applied = recovered.applied.at.index;
+            let dir = held.first().filter(|dir| dir.path().is_dir());
+            let versions =
+                Versions::open(dir, version_of(&*machine), recovered.snapshots.needed_version(), applied > 0);
+            let versions =
+                versions.inspect_err(|_| drop(machine.stop())).map_err(StartupStep::OpeningDirectory.failed())?;
             let replay_guard = held.first().and_then(|dir| ReplayGuard::begin(dir, &recovered.names, &state, applied));
             let machine = super::access_guard::guard(machine, &recovered.names);
-            Ok::<_, StartupError>((recovered, journal, machine, replay_guard))
+            Ok::<_, StartupError>((recovered, journal, machine, replay_guard, versions))
         };
         blocking("preparing the node", recover).await?
     };
@@ -156,7 +162,7 @@ async fn run(setup: Setup) -> Started {
     if let Some(why) = &recovered.ahead {
         events.mark_ahead(why);
     }
-    let view = Arc::new(View::new(core.status(clock.now()), hello(&config)));
+    let view = Arc::new(View::new(core.status(clock.now()), hello(&config)).with_versions(versions));
     if let Some(dir) = &dir {
         view.promotions.open(dir);
     }
@@ -210,7 +216,8 @@ async fn run(setup: Setup) -> Started {
     };
     let policy = Snapshots::new(parts, &node.config, recovered.applied);
     let log_sizes = policy.log_sizes();
-    let ticks = Ticks::new(node.id(), Arc::clone(&clock), view.leadership());
+    let mut ticks = Ticks::new(node.id(), Arc::clone(&clock), view.leadership());
+    ticks.versions = Arc::clone(&view.versions);
     let mut applier = Applier::new(log.clone(), &node.config.storage, applied.clone(), policy, ticks);
     applier.promotions = Arc::clone(&view.promotions);
     applier.is_installing = Arc::clone(&view.is_installing);

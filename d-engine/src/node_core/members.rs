@@ -221,6 +221,7 @@ pub(super) fn watch(node: &Arc<NodeCore>, dir: Option<OpenDirectory>) -> impl Fu
     });
     node.members.reconcile(&node.view.status());
     let (rounds, mut polled, mut poll_at) = (Rounds::of(node), None, Instant::now());
+    let mut last_refusal = None;
     async move {
         while let Some(node) = rounds.after(SHORT_INTERVAL).await {
             let (status, is_regular) = (node.view.status(), Instant::now() >= poll_at);
@@ -241,6 +242,13 @@ pub(super) fn watch(node: &Arc<NodeCore>, dir: Option<OpenDirectory>) -> impl Fu
                     .with(member.node, |it| it.unreachable.is_none() && (!it.is_current || it.is_voter && asks_voters))
             });
             join_all(others.iter().map(|member| node.fetch_report(member.node))).await;
+            if is_regular && let Some(version) = node.view.versions.take_wanted() {
+                let refusal = node.activate_version(version, node.deadline()).await.err();
+                if let Some(error) = refusal.as_ref().filter(|_| refusal != last_refusal) {
+                    tracing::warn!(node = node.id(), %error, "a timed command is being held back");
+                }
+                last_refusal = refusal;
+            }
             let status = node.view.status();
             node.members.reconcile(&status);
             let (before, facts) = (stored.clone(), node.members.facts(&status));

@@ -67,6 +67,8 @@ pub(crate) struct NodeCore {
     work: Arc<Work>,
     pub(crate) members: members::Members,
     addresses: Mutex<Addresses>,
+    /// Shared while a member is being added, and exclusive while the cluster moves to a new version of the state machine.
+    member_additions: tokio::sync::RwLock<()>,
     /// The learners that this node promotes once they have caught up, with the index of the membership that added them.
     promotions: Mutex<std::collections::BTreeSet<(NodeId, u64)>>,
     #[cfg(feature = "server")]
@@ -143,6 +145,7 @@ impl NodeCore {
             applied,
             members: members::Members::default(),
             addresses: Mutex::default(),
+            member_additions: tokio::sync::RwLock::default(),
             promotions: Mutex::default(),
             #[cfg(feature = "server")]
             space_trend: Mutex::default(),

@@ -58,6 +58,8 @@ pub struct Survivor {
     applied: LogId,
     /// The configuration as of what is applied, if anything is.
     applied_configuration: Option<Arc<Configuration>>,
+    /// The version of the state machine that the applied state needs.
+    needed_version: u32,
     last: LogId,
     is_membership_lost: bool,
     /// The name of the archive that was saved before stores were overwritten.
@@ -185,10 +187,10 @@ impl Survivor {
         };
         let parts = Stores { log: &**log, meta: &**meta, machine: &**machine, is_volatile: false };
         let config = NodeConfig::new(identity.node, &dir);
-        let (membership, label, names) = match recover(&config, parts, &BootClock, runtime) {
+        let (membership, label, names, needed_version) = match recover(&config, parts, &BootClock, runtime) {
             Ok(recovered) => {
                 let membership = recovered.core.status(BootClock.now()).membership;
-                (Some(membership), recovered.applied, recovered.names)
+                (Some(membership), recovered.applied, recovered.names, recovered.snapshots.needed_version())
             }
             Err(StartupError::Directory(StartError::SnapshotLost { .. } | StartError::NoMembership)) => {
                 // The failure has stopped the state machine, which can be started only once.
@@ -196,7 +198,8 @@ impl Survivor {
                 stores = open(&dir).map_err(StartupStep::OpeningDirectory.failed())?;
                 stores.machine.start().map_err(StartupStep::StartingMachine.failed())?;
                 let (membership, label) = without_snapshot(&config, &stores, hard_state, runtime)?;
-                (membership, label, machine_name::of(&dir, &*stores.machine)?)
+                let needed = salvage::needed_version(&dir).map_err(StartupStep::OpeningDirectory.failed())?;
+                (membership, label, machine_name::of(&dir, &*stores.machine)?, needed)
             }
             Err(error) => return Err(error.into()),
         };
@@ -227,6 +230,7 @@ impl Survivor {
             membership,
             applied,
             applied_configuration,
+            needed_version,
             last,
             is_membership_lost,
             archive: None,
@@ -315,7 +319,7 @@ impl Survivor {
             self.machine(),
             self.applied,
             &self.runtime,
-            &configuration.membership,
+            (&configuration.membership, self.needed_version),
             place,
             self.node(),
             self.names.clone(),
@@ -406,12 +410,21 @@ impl Survivor {
         if self.applied.index > 0 {
             self.hand_over(&snapshots.begin_build()?, membership, &*machine)?;
         }
-        let applied = self.apply_rest(Arc::clone(&machine))?;
+        let (applied, needed_version) = self.apply_rest(Arc::clone(&machine))?;
+        snapshots.require_version(needed_version);
         if found != Position::default() && self.archive.is_none() && machine.last_applied().index > 0 {
             // Only the log is about to be overwritten, so the archive includes its entries.
             let (place, names) = (snapshots.begin_build()?, self.names.clone());
             self.save_archive(
-                snapshot_of(&*machine, applied, runtime, &self.membership, place, self.node(), names)?,
+                snapshot_of(
+                    &*machine,
+                    applied,
+                    runtime,
+                    (&self.membership, needed_version),
+                    place,
+                    self.node(),
+                    names,
+                )?,
                 membership.cluster,
             )?;
         }
@@ -448,8 +461,8 @@ impl Survivor {
         self.runtime.block_on(install_snapshot(to, &metadata, path))
     }
 
-    /// Applies what the log holds beyond the applied state, and returns the last command.
-    fn apply_rest(&self, machine: Arc<dyn StateMachine>) -> Result<LogId, Error> {
+    /// Applies what the log holds beyond the applied state, and returns the last command and the version that the state needs.
+    fn apply_rest(&self, machine: Arc<dyn StateMachine>) -> Result<(LogId, u32), Error> {
         let mut replayer = Replayer::new(machine, self.runtime.clone(), self.applied, self.membership.clone());
         while replayer.last.index < self.last.index {
             let next = replayer.last.index + 1;
@@ -462,7 +475,7 @@ impl Survivor {
             }
             replayer.apply(entries)?;
         }
-        Ok(replayer.applied)
+        Ok((replayer.applied, replayer.needed_version.max(self.needed_version)))
     }
 
     /// Closes the old directory; from here on no node starts in it.

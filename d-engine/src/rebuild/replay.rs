@@ -17,12 +17,14 @@ use super::scratch::Scratch;
 use super::{NodeStores, RebuildError, blocking};
 use crate::NodeId;
 use crate::apply::last_applied::{apply_and_advance, generate_snapshot, install_snapshot};
+use crate::apply::mark::Mark;
 use crate::data_dir::machine_name;
 use crate::snapshots::archive::{Archive, ArchiveHead, SaveOptions, check_place, save};
 use crate::snapshots::store::building::settle_export;
 use crate::snapshots::store::{Configuration, SnapshotStore};
 use crate::transport::snapshots::{owned_by, source};
 use crate::util::fs::parent;
+use crate::view::versions::check_version;
 
 /// Applies `entries` to the state in `base`, and saves the result as a new archive at `out`.
 ///
@@ -126,14 +128,23 @@ impl Loaded {
         // This only frees space early; the working directory is removed in any case.
         let _ = std::fs::remove_dir_all(extracted);
         let (at, membership) = (head.metadata.last_included, head.metadata.membership);
-        let replayer = Replayer::new(Arc::clone(&stores.machine), runtime, at, membership);
+        let mut replayer = Replayer::new(Arc::clone(&stores.machine), runtime, at, membership);
+        replayer.needed_version = head.metadata.needed_version.unwrap_or(1);
         Ok(Self { replayer, node: head.node, names, _stores: stores, scratch })
     }
 
     fn into_snapshot(self) -> Result<Box<dyn SnapshotSource>, Error> {
-        let Replayer { machine, runtime, membership, applied, .. } = &self.replayer;
+        let Replayer { machine, runtime, membership, applied, needed_version, .. } = &self.replayer;
         let place = self.scratch.subdirectory("result")?;
-        let snapshot = snapshot_of(&**machine, *applied, runtime, membership, place, self.node, self.names.clone())?;
+        let snapshot = snapshot_of(
+            &**machine,
+            *applied,
+            runtime,
+            (membership, *needed_version),
+            place,
+            self.node,
+            self.names.clone(),
+        )?;
         machine.stop()?;
         Ok(owned_by(snapshot, self))
     }
@@ -153,12 +164,23 @@ pub(super) struct Replayer {
     pub(super) membership: Membership,
     /// The newest membership after the last command.
     pub(super) later_membership: Option<Membership>,
+    /// The version of the state machine that the entries need.
+    pub(super) needed_version: u32,
 }
 
 impl Replayer {
     /// Continues after `base`, the state machine's last applied entry, at which the cluster had `membership`.
     pub(super) fn new(machine: Arc<dyn StateMachine>, runtime: Handle, base: LogId, membership: Membership) -> Self {
-        Self { machine, runtime, base, applied: base, last: base, membership, later_membership: None }
+        Self {
+            machine,
+            runtime,
+            base,
+            applied: base,
+            last: base,
+            membership,
+            later_membership: None,
+            needed_version: 1,
+        }
     }
 
     /// Applies the next entries. Blocks.
@@ -171,7 +193,10 @@ impl Replayer {
             self.check_follows(&entry)?;
             self.last = entry.id();
             match entry.kind {
-                EntryKind::Noop => {}
+                EntryKind::Noop => {
+                    self.needed_version = self.needed_version.max(Mark::version_in(&entry).unwrap_or(1));
+                    check_version(&*self.machine, "the log", self.needed_version)?;
+                }
                 EntryKind::Membership => self.later_membership = Some(self.decode_membership(&entry)?),
                 EntryKind::Command => {
                     if let Some(membership) = self.later_membership.take() {
@@ -232,12 +257,13 @@ pub(super) fn snapshot_of(
     machine: &dyn StateMachine,
     at: LogId,
     runtime: &Handle,
-    membership: &Membership,
+    (membership, needed_version): (&Membership, u32),
     place: PathBuf,
     node: NodeId,
     names: PartNames,
 ) -> Result<Box<dyn SnapshotSource>, Error> {
     let place = Arc::new(SnapshotStore::temporary(place, 1));
+    place.require_version(needed_version);
     let sum = write_snapshot(machine, at, runtime, &place.begin_build()?)?;
     place.keep_portable(at, &Configuration { index: at.index, membership: membership.clone() }, sum)?;
     let newest = place.open_newest()?;

@@ -14,6 +14,7 @@ use crate::data_dir::machine_name::{self, is_in_memory_snapshot, is_key_value_sn
 use crate::data_dir::restore_marker::{self, RESTORING};
 use crate::snapshots::archive::Archive;
 use crate::snapshots::store::{Record, SnapshotStore};
+use crate::view::versions::check_version;
 
 /// The parameters of a restore: the node to create and the members of its new cluster.
 ///
@@ -211,6 +212,7 @@ fn fill(making: Making<'_>, mut archive: Archive, request: &Restore) -> Result<N
     if is_certain && !is_readable {
         return Err(other_machine);
     }
+    check_version(&**machine, "the archive", archive.head().metadata.needed_version.unwrap_or(1)).map_err(failed)?;
     let (snapshots, record, path) = copy_snapshot(&making, &mut archive).map_err(failed)?;
     match making.runtime.block_on(install_snapshot(&**machine, &record.metadata, path)) {
         // The checksums show that these are the bytes that some state machine wrote.
@@ -237,6 +239,7 @@ fn fill(making: Making<'_>, mut archive: Archive, request: &Restore) -> Result<N
 /// Copies the archive's snapshot into the new directory's snapshot store.
 fn copy_snapshot(making: &Making<'_>, archive: &mut Archive) -> Result<(SnapshotStore, Arc<Record>, PathBuf), Error> {
     let snapshots = making.snapshots()?;
+    snapshots.require_version(archive.head().metadata.needed_version.unwrap_or(1));
     let path = archive.extract(&snapshots.begin_build()?)?;
     let head = archive.head();
     let record = making.keep(&snapshots, head.metadata.last_included, head.metadata.checksum)?;

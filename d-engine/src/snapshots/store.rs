@@ -27,7 +27,7 @@ pub(crate) mod volatile;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError, Weak};
 use std::time::{Duration, Instant};
 
@@ -69,6 +69,8 @@ pub(crate) struct SnapshotStore {
     receiving: Mutex<Event>,
     /// The last index of the snapshot in `receiving`, or 0. It changes under that lock.
     partial_index: AtomicU64,
+    /// The version of the state machine that new snapshots need.
+    needed_version: AtomicU32,
     place: Place,
     budgets: room::Budgets,
     is_loading: AtomicBool,
@@ -233,7 +235,9 @@ impl SnapshotStore {
     }
 
     fn new(dir: PathBuf, is_temporary: bool, kept_max: usize, shelf: Shelf, place: Place) -> Self {
+        let records = shelf.kept.iter().chain(shelf.marked.as_ref().map(|marked| &marked.record));
         Self {
+            needed_version: records.filter_map(|record| record.metadata.needed_version).max().unwrap_or(1).into(),
             dir,
             is_temporary,
             kept_max,
@@ -253,6 +257,16 @@ impl SnapshotStore {
     /// Fails if another directory has taken the path of this store or of the data directory. This may block.
     pub(crate) fn check_place(&self) -> std::io::Result<()> {
         self.place.check()
+    }
+
+    /// The version of the state machine that the stored snapshots need, or that has been [required](Self::require_version) since.
+    pub(crate) fn needed_version(&self) -> u32 {
+        self.needed_version.load(Ordering::Acquire)
+    }
+
+    /// Makes every later snapshot need at least this version of the state machine.
+    pub(crate) fn require_version(&self, version: u32) {
+        self.needed_version.fetch_max(version, Ordering::AcqRel);
     }
 
     /// The newest snapshot of this node's state.

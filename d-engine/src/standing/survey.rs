@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_api::{
-    CheckVerdict, ClientError, Hello, MemberStatus, NodeReport, NodeService, NodeStatus, Operated, Operation, Result,
-    SnapshotSource,
+    ClientError, Hello, MemberStatus, NodeReport, NodeService, NodeStatus, Operated, Operation, Result, SnapshotSource,
 };
 #[cfg(feature = "server")]
 use d_engine_net::Connection;
@@ -263,9 +262,7 @@ impl Survey {
     pub(crate) fn check_agreement(&self, cluster: u128) -> Result<(), Reason> {
         let checks = self.of(cluster).filter_map(|other| other.report.check.as_ref());
         match checks.max_by_key(|check| check.index) {
-            Some(check) if check.verdict == CheckVerdict::NoMajority => {
-                Err(Reason::NoAgreement { check: check.to_string() })
-            }
+            Some(check) if check.verdict.is_dispute() => Err(Reason::NoAgreement { check: check.to_string() }),
             _ => Ok(()),
         }
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Mutex;
 
-use d_engine_api::{CheckReport, CheckVerdict};
+use d_engine_api::CheckReport;
 use d_engine_core::compat::PopWhen as _;
 use d_engine_raft::{NodeId, Status};
 
@@ -81,7 +81,7 @@ impl Holds {
     /// Holds the whole log while the replicas differ without a majority and a member is missing. That member can settle the dispute if
     /// it catches up from the log, but a snapshot would make it a copy of one side.
     pub(super) fn note_check(&self, check: &CheckReport) {
-        if check.verdict == CheckVerdict::NoMajority && !check.unchecked.is_empty() {
+        if check.verdict.is_dispute() && !check.unchecked.is_empty() {
             lock(&self.0).holds.insert(DISPUTE_HOLD, Hold { from: 0, max_bytes: DEFAULT_MAX_BYTES, is_ignored: false });
         } else {
             self.remove(DISPUTE_HOLD);
@@ -188,6 +188,7 @@ fn bytes_from(spans: &VecDeque<Span>, from: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use d_engine_api::CheckVerdict;
 
     /// Entries 1 to 30 are applied. Each of the first 20 has been measured at a tenth of a span.
     fn holds() -> Holds {

@@ -9,6 +9,7 @@ mod maintenance;
 pub(crate) mod promotions;
 mod stall;
 pub(crate) mod transfers;
+pub(crate) mod versions;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -31,6 +32,7 @@ pub(crate) use maintenance::Maintenance;
 use promotions::Promotions;
 pub(crate) use stall::Stall;
 use transfers::Transfers;
+use versions::Versions;
 
 /// The current term and leader, as seen by one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -62,6 +64,7 @@ pub(crate) struct View {
     pub(crate) holds: Holds,
     pub(crate) space: Space,
     pub(crate) promotions: Arc<Promotions>,
+    pub(crate) versions: Arc<Versions>,
     /// A received snapshot is replacing the state.
     pub(crate) is_installing: Arc<AtomicBool>,
     hello: watch::Sender<Hello>,
@@ -88,6 +91,7 @@ impl View {
             holds: Holds::new(&status),
             space: Space::default(),
             promotions: Arc::default(),
+            versions: Arc::default(),
             is_installing: Arc::default(),
             events: Events::new(&status),
             hello: watch::Sender::new(Hello { cluster, incarnation: identity.incarnation, ..hello }),
@@ -100,6 +104,11 @@ impl View {
             leader_changes: Total::default(),
             transfers: Transfers::default(),
         }
+    }
+
+    pub(crate) fn with_versions(mut self, versions: Versions) -> Self {
+        self.versions = Arc::new(versions);
+        self
     }
 
     pub(crate) fn refuse_to_found(&self, refuses: bool) {

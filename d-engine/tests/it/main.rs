@@ -39,6 +39,7 @@ mod log_limit;
 mod long_views;
 mod lost_writes;
 mod machine_names;
+mod machine_versions;
 mod maintenance;
 mod membership;
 mod membership_grpc;

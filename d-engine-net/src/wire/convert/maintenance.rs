@@ -7,11 +7,32 @@ use crate::api::{BackupReport, CheckReport, CheckVerdict, DigestReport, Duplicat
 use crate::wire::{filled, v1};
 
 pub(super) fn digest_to_wire(digest: DigestReport) -> v1::DigestReport {
-    let DigestReport { index, is_running, scheme, sha256, answers_since, answers_crc, error, origin_index, .. } =
-        digest;
+    let DigestReport {
+        index,
+        is_running,
+        scheme,
+        sha256,
+        answers_since,
+        answers_crc,
+        error,
+        origin_index,
+        spans_versions,
+        ..
+    } = digest;
     let sha256 = sha256.map(|sha256| Bytes::copy_from_slice(&sha256)).unwrap_or_default();
     let copied_from = digest.copied_from.map(id_to_wire).unwrap_or_default();
-    v1::DigestReport { index, is_running, scheme, sha256, answers_since, answers_crc, error, copied_from, origin_index }
+    v1::DigestReport {
+        index,
+        is_running,
+        scheme,
+        sha256,
+        answers_since,
+        answers_crc,
+        error,
+        copied_from,
+        origin_index,
+        spans_versions,
+    }
 }
 
 pub(super) fn digest_from_wire(digest: v1::DigestReport) -> DigestReport {
@@ -25,6 +46,7 @@ pub(super) fn digest_from_wire(digest: v1::DigestReport) -> DigestReport {
         error,
         copied_from,
         origin_index,
+        spans_versions,
     } = digest;
     let sha256 = <[u8; 32]>::try_from(&sha256[..]).ok();
     let copied_from =
@@ -38,7 +60,8 @@ pub(super) fn digest_from_wire(digest: v1::DigestReport) -> DigestReport {
         answers_crc,
         error,
         copied_from,
-        origin_index
+        origin_index,
+        spans_versions
     })
 }
 

@@ -3533,6 +3533,12 @@ pub struct NodeStatus {
     /// Why the node has no room to write a snapshot. This is not a failure: the node keeps serving, and its log grows.
     #[prost(string, optional, tag = "72")]
     pub snapshot_shortage: ::core::option::Option<::prost::alloc::string::String>,
+    /// The version of the node's state machine. Releases up to 0.3.5 never set it, and count as version 1.
+    #[prost(uint32, optional, tag = "80")]
+    pub machine_version: ::core::option::Option<u32>,
+    /// The lowest version of the state machine that can run on the node's data.
+    #[prost(uint32, optional, tag = "81")]
+    pub needed_machine_version: ::core::option::Option<u32>,
 }
 /// Two processes that run as the same member, from copies of one data directory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3611,6 +3617,9 @@ pub struct DigestReport {
     /// The last entry of that snapshot, or else the check that confirmed the latest copy; 0 if there was no copy.
     #[prost(uint64, tag = "9")]
     pub origin_index: u64,
+    /// Another version of the state machine has run on this state since a check last found all replicas equal.
+    #[prost(bool, tag = "10")]
+    pub spans_versions: bool,
 }
 /// The outcome of a consistency check.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3621,7 +3630,7 @@ pub struct CheckReport {
     /// In milliseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub at_ms: u64,
-    /// equal, incomplete, diverged, no_majority or answers_differ.
+    /// equal, incomplete, diverged, no_majority, answers_differ or versions_differ.
     #[prost(string, tag = "3")]
     pub verdict: ::prost::alloc::string::String,
     /// Node ids, as far as the reporting node knows them.

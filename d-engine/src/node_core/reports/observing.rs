@@ -34,6 +34,8 @@ impl NodeCore {
         report.member_levels = self.members.facts(&self.view.status());
         report.shared_settings = self.config.shared_settings();
         report.names = self.names.clone();
+        report.machine_version = Some(self.view.versions.own());
+        report.needed_machine_version = Some(self.view.versions.needed());
         report.listeners = self.listeners.statuses();
         report.certificate_expires_at = super::listeners::first_expiry(&report.listeners);
         report.writes_total = Some(self.work.writes.get());

@@ -97,6 +97,10 @@ impl NodeCore {
             Operation::Pinned { incarnation, operation, .. } => (Some(*incarnation), &mut **operation),
             operation => (None, operation),
         };
+        let _same_version = match operation {
+            Operation::AddLearner { .. } | Operation::Replace { .. } => Some(self.member_additions.read().await),
+            _ => None,
+        };
         let change = match operation.clone() {
             Operation::AddLearner { node, address, promote } => {
                 let incarnation = self.probe(node, &address, &status, None).await?;
@@ -302,7 +306,7 @@ impl NodeCore {
     /// directory.
     async fn probe(&self, node: NodeId, address: &str, status: &Status, leaving: Option<NodeId>) -> Result<u128> {
         let unreachable = |why: String| MembershipError::Unreachable { node, address: address.to_owned(), why };
-        let NodeReport { status: found, names, app, .. } =
+        let NodeReport { status: found, names, app, machine_version, .. } =
             self.transport.ask_report(node, address).await.map_err(unreachable)?;
         if found.node != node {
             return Err(MembershipError::OtherNode { node, address: address.to_owned(), found: found.node }.into());
@@ -324,6 +328,7 @@ impl NodeCore {
             return Err(Reason::Unsupported { why }.into());
         }
         self.check_newcomer_app(node, app).await?;
+        self.check_newcomer_version(node, machine_version).await?;
         let member = status.membership.member(node).filter(|_| leaving != Some(node));
         match member {
             Some(member) if member.incarnation != found.incarnation => {

@@ -21,7 +21,10 @@ use crate::node_core::{NodeCore, RETRY_INTERVAL};
 #[async_trait]
 impl KvCalls for NodeCore {
     async fn propose(&self, request: KvRequest, deadline: Instant) -> Result<(LogId, KvOutcome)> {
-        let reply = self.propose_until(self.encode_checked(request)?, Forward::ToLeader, deadline);
+        let reply = {
+            let (command, version) = self.encode_checked(request)?;
+            self.propose_needing(version, command, Forward::ToLeader, deadline)
+        };
         outcome_of(reply.await?)
     }
 
@@ -93,15 +96,15 @@ impl WriteRules for NodeCore {
 }
 
 impl NodeCore {
-    /// Takes the request, so that its key and value are freed while they are in the caches.
-    fn encode_checked(&self, mut request: KvRequest) -> Result<Bytes> {
+    /// Takes the request, so that its key and value are freed while they are in the caches. Also returns the version that it needs.
+    fn encode_checked(&self, mut request: KvRequest) -> Result<(Bytes, u32)> {
         if self.is_key_value {
             request.command.set_app_caller(|| AppCaller::Local);
         }
         check_write(self, &request.command)?;
         let command = request.encode();
-        self.check_command(&command)?;
-        Ok(command)
+        let version = self.check_command(&command)?;
+        Ok((command, version))
     }
 
     /// Who may do what, as applied here; `None`: the state machine has no users.

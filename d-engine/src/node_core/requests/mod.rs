@@ -15,5 +15,6 @@ pub(super) mod relay;
 pub(super) mod service;
 pub(super) mod snapshots;
 pub(super) mod store_limits;
+mod versions;
 mod write;
 pub(super) mod write_checks;

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use d_engine_api::admission::Forward;
 use d_engine_api::{
-    ClientError, Result, SnapshotAnswer, SnapshotOffer, SnapshotSink, SnapshotSource, TransferProgress,
+    ClientError, FailureKind, Result, SnapshotAnswer, SnapshotOffer, SnapshotSink, SnapshotSource, TransferProgress,
 };
 use d_engine_core::{KvCommand, LogId, SnapshotMetadata};
 use d_engine_raft::{Input, NodeId, Rejection};
@@ -23,6 +23,7 @@ use crate::transport::Attempt;
 use crate::transport::snapshots::{on_store, open_portable, source};
 use crate::util::clock::milliseconds;
 use crate::view::transfers::Running;
+use crate::view::versions::too_old;
 
 /// How long a node waits before it refuses a snapshot that does not fit. An older leader offers it again at its next heartbeat.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
@@ -81,6 +82,13 @@ impl NodeCore {
             return Err(format!("node {} has not received a heartbeat from node {from} in term {term}", self.id()));
         }
         self.check_sender(from, term)?;
+        let own = self.view.versions.own();
+        if let Some(needed) = metadata.needed_version.filter(|needed| *needed > own) {
+            let why = too_old(own, "the leader's snapshot", needed).to_string();
+            tracing::error!(%why, "this node has failed and is no longer participating in the cluster");
+            self.events.report_failure(FailureKind::NeedsUpgrade, why.clone());
+            return Err(why);
+        }
         self.view.note_incoming_snapshot(at.index);
         let (offered, record) = (metadata.clone(), Record::portable(metadata, digest));
         let job = self.make_room_for(&offered).await?;

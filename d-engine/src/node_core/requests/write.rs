@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use d_engine_api::admission::{Forward, check_write};
 use d_engine_api::{ClientError, FailureKind, Reason, Reply, Result, Trace, Traced};
-use d_engine_core::{Error, KvCommand, KvRequest};
+use d_engine_core::{Error, KvCommand, KvRequest, StateMachine};
 use futures_util::TryFutureExt as _;
 use tokio::time::Instant;
 
@@ -17,34 +17,50 @@ use crate::util::{spans, trace};
 impl NodeCore {
     /// Proposes a command for any state machine. Its sender may be a newer version, or a third-party client.
     pub(crate) async fn propose(&self, command: Bytes, forward: Forward) -> Result<Reply> {
-        self.check_command(&command)?;
+        let version = self.check_command(&command)?;
         if self.is_known_to_speak_key_value() {
             check_write(self, &KvRequest::decode_bytes(command.clone()).map_err(unreadable)?.command)?;
         }
-        self.propose_until(command, forward, self.deadline()).await
+        self.propose_needing(version, command, forward, self.deadline()).await
     }
 
     /// Proposes a key-value command that a server has admitted.
     pub(crate) async fn propose_checked(&self, command: Bytes, forward: Forward) -> Result<Reply> {
-        self.check_command(&command)?;
-        self.propose_until(command, forward, self.deadline()).await
+        let version = self.check_command(&command)?;
+        self.propose_needing(version, command, forward, self.deadline()).await
     }
 
-    /// Checks that a custom state machine can decode the command. A machine stops at a command that it cannot decode, because
-    /// skipping the command would make replicas diverge. For the built-in machine, admission has already decoded it.
-    pub(super) fn check_command(&self, command: &[u8]) -> Result<()> {
-        if self.is_key_value {
-            return Ok(());
+    /// Checks that a custom state machine can decode the command, and returns the version that it needs. A machine stops at a command
+    /// that it cannot decode, because skipping the command would make replicas diverge. For the built-in machine, admission has
+    /// already decoded it.
+    pub(super) fn check_command(&self, command: &[u8]) -> Result<u32> {
+        if self.is_key_value && self.view.versions.own() == 1 {
+            return Ok(1);
         }
-        self.call_machine(|machine| machine.check_command(command))?.map_err(unreadable)
+        let describe = |machine: &dyn StateMachine| {
+            machine.check_command(command)?;
+            machine.describe_command(command).map(|info| info.version)
+        };
+        self.call_machine(describe)?.map_err(unreadable)
     }
 
-    /// Proposes a command and waits until it is applied; passes it on, once, if another node leads.
+    /// [`propose_needing`](Self::propose_needing) for a command that every version of the state machine can apply.
+    pub(crate) fn propose_until(
+        &self,
+        command: Bytes,
+        forward: Forward,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Reply>> {
+        self.propose_needing(1, command, forward, deadline)
+    }
+
+    /// Proposes a command that needs `version` of the state machine, and waits until it is applied; passes it on, once, if another node leads.
     ///
     /// One `async` block, because each nested `async fn` keeps its arguments twice. A future of more than 1 KiB misses the
     /// allocator's thread cache, and each of its cache lines moves between processors with the task.
-    pub(crate) fn propose_until(
+    pub(super) fn propose_needing(
         &self,
+        version: u32,
         command: Bytes,
         forward: Forward,
         deadline: Instant,
@@ -60,6 +76,11 @@ impl NodeCore {
                 match self.view.leader() {
                     Some(leader) if leader != self.id() && forward == Forward::ToLeader => {
                         if let Err(error) = self.check_reaches(leader) {
+                            break error;
+                        }
+                        if self.is_new_version(version)
+                            && let Err(error) = Box::pin(self.check_members_run(version)).await
+                        {
                             break error;
                         }
                         let forwarded = match self.is_for_app(&command) {
@@ -87,7 +108,14 @@ impl NodeCore {
                             },
                             false => None,
                         };
-                        let attempt = if self.is_for_app(&command) {
+                        let has_lost_lead = self.is_new_version(version)
+                            && match Box::pin(self.activate_version(version, deadline)).await {
+                                Ok(attempt) => matches!(attempt, Attempt::NotLeader),
+                                Err(error) => break error,
+                            };
+                        let attempt = if has_lost_lead {
+                            Ok(Attempt::NotLeader)
+                        } else if self.is_for_app(&command) {
                             self.propose_for_app(&command, deadline).await
                         } else {
                             let reply = match self

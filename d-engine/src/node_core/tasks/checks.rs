@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use d_engine_api::admission::Forward;
-use d_engine_api::{CheckReport, ClientError, DigestReport, NodeReport, Operated, Operation, Result};
+use d_engine_api::{CheckReport, ClientError, NodeReport, Operated, Operation, Result};
 use d_engine_core::command::unix_time_ms;
 use d_engine_core::{LogId, Member};
 use futures_util::future::join_all;
@@ -71,10 +71,11 @@ impl NodeCore {
         let at = self.append_mark(&Mark::Check, term).await?;
         let membership = self.view.status().membership;
         let measured = join_all(membership.members.iter().map(|member| self.digest_of(member, at))).await;
-        let (digests, earlier): (Vec<_>, Vec<_>) = measured.into_iter().map(Option::unzip).unzip();
-        let (mut report, majority) = verdict::judge(&membership, &digests);
+        let digests: Vec<_> = measured.iter().map(|report| report.as_ref()?.digest.clone()).collect();
+        let (mut report, mut majority) = verdict::judge(&membership, &digests);
+        let version = verdict::allow_for_versions(&mut report, &mut majority, &measured);
         // A restart may have erased this node's own record of the previous check.
-        let previous = earlier.into_iter().flatten().flatten().max_by_key(|check| check.index);
+        let previous = measured.into_iter().filter_map(|report| report?.check).max_by_key(|check| check.index);
         if let Some(previous) = previous.filter(|_| majority.is_none()) {
             verdict::keep_dispute(&mut report, &previous);
         }
@@ -82,7 +83,7 @@ impl NodeCore {
         if let Some(digest) = votes::confirmed(&membership, &digests) {
             self.append_mark(&Mark::Confirmed { index: at.index, digest }, term).await?;
         }
-        self.append_mark(&Mark::Verdict { report, majority }, term).await.map(drop)
+        self.append_mark(&Mark::Verdict { report, majority, version }, term).await.map(drop)
     }
 
     /// Appends a mark, and retries while the leader is overloaded or tries to hand over.
@@ -98,14 +99,14 @@ impl NodeCore {
         None
     }
 
-    /// Waits for a member's measurement at a check, for as long as the member makes progress towards it. Also returns
-    /// the previous check that the member knows.
-    async fn digest_of(&self, member: &Member, at: LogId) -> Option<(DigestReport, Option<CheckReport>)> {
+    /// Waits for a member's measurement at a check, for as long as the member makes progress towards it. Returns the
+    /// report that has it.
+    async fn digest_of(&self, member: &Member, at: LogId) -> Option<NodeReport> {
         let (mut pause, mut applied, mut progress_at) = (POLL_MIN, 0, Instant::now());
         while self.term_as_leader() == Some(at.term) && progress_at.elapsed() < self.config.request_timeout() {
             sleep(pause).await;
             pause = POLL_MAX.min(pause * 3 / 2);
-            let Some(NodeReport { status, digest, check, .. }) = self.report_from(member).await else {
+            let Some(report) = self.report_from(member).await else {
                 let peers = self.view.status().peers;
                 let is_connected = self.members.with(member.node, |known| known.unreachable.is_none());
                 if is_connected && peers.iter().any(|peer| peer.node == member.node && self.is_active(peer)) {
@@ -113,8 +114,9 @@ impl NodeCore {
                 }
                 return None;
             };
-            let has_progressed = match digest.filter(|digest| digest.index == at.index) {
-                Some(digest) if !digest.is_running => return Some((digest, check)),
+            let status = &report.status;
+            let has_progressed = match report.digest.as_ref().filter(|digest| digest.index == at.index) {
+                Some(digest) if !digest.is_running => return Some(report),
                 Some(_) => status.failure.is_none(),
                 // A replica reports that it is hashing before it counts the entry as applied. This one has skipped the check.
                 None if status.applied >= at.index || status.has_failed() => return None,

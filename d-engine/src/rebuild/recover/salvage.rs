@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 
 use super::{CHUNK_BYTES, Survivor, not_recoverable};
 use crate::apply::last_applied::{apply_and_advance, install_snapshot, with_term};
+use crate::apply::mark::Mark;
 use crate::backend::has_sled_log;
 use crate::damage::{Marker, Stage, is_damage, progress, unless_panic};
 use crate::data_dir::engine_name::label_of;
@@ -30,6 +31,7 @@ use crate::rebuild::{NodeStores, OpenStores, RebuildError, Revisions, blocking};
 use crate::snapshots::store::check::{stored_records, verify};
 use crate::snapshots::store::{Configuration, Record};
 use crate::util::fs::{FileLock, io_error, lock, parent};
+use crate::view::versions::{self, check_version};
 use crate::{NodeConfig, NodeId};
 
 /// Stands in for a cluster ID of which no record is left. 0 would mean no cluster.
@@ -117,6 +119,12 @@ pub(super) fn check_not_diverged(dir: &Path) -> Result<(), RebuildError> {
     }
 }
 
+/// Returns the version of the state machine that the directory records, or that any of its snapshots needs.
+pub(super) fn needed_version(dir: &Path) -> Result<u32, Error> {
+    let recorded = unless_damaged(dir, || versions::Stored::read(dir))?.map_or(1, |stored| stored.needed);
+    Ok(stored_records(dir).filter_map(|(record, _)| record.metadata.needed_version).fold(recorded, u32::max))
+}
+
 fn failed(error: Error) -> RebuildError {
     RebuildError::storage("salvaging the data directory")(error)
 }
@@ -142,6 +150,8 @@ impl Salvage {
         if let Err(error @ crate::StartupError::OtherMachine { .. }) = machine_name::check(&self.dir, &names) {
             return Err(error.into());
         }
+        let mut needed_version = needed_version(&self.dir).map_err(failed)?;
+        check_version(&*stores.machine, "the data directory", needed_version).map_err(failed)?;
         let mut memberships = Vec::new();
         let snapshot = self.install_newest_snapshot(&stores, identity, &mut memberships).map_err(failed)?;
         let is_lost = stores.machine.last_applied().index == 0 && log.entries(1, 1).map_err(failed)?.is_empty();
@@ -162,6 +172,8 @@ impl Salvage {
             && let Some(mut entries) = following(log.entries(last.index + 1, CHUNK_BYTES).map_err(failed)?, &mut last)
         {
             memberships.extend(entries.iter().filter_map(membership_in));
+            needed_version = entries.iter().filter_map(Mark::version_in).fold(needed_version, u32::max);
+            check_version(&*machine, "the log", needed_version).map_err(failed)?;
             entries.retain(|entry| entry.kind == EntryKind::Command);
             last_command = entries.last().map_or(last_command, Entry::id);
             self.runtime.block_on(apply_and_advance(&*machine, entries)).map_err(failed)?;
@@ -213,6 +225,7 @@ impl Salvage {
             membership,
             applied,
             applied_configuration: Some(Arc::new(configuration)),
+            needed_version,
             last: applied,
             is_membership_lost,
             archive: None,

@@ -85,7 +85,8 @@ impl SnapshotStore {
             return Err(Error::invalid("the state machine returned a snapshot without a checksum"));
         }
         let dir = self.dir.join(BUILDING);
-        let metadata = SnapshotMetadata::new(at, configuration.membership.clone(), written.checksum, 0);
+        let mut metadata = SnapshotMetadata::new(at, configuration.membership.clone(), written.checksum, 0);
+        metadata.needed_version = Some(self.needed_version()).filter(|version| *version > 1);
         self.place.with(&dir, |dir| {
             let mut record = settle(dir, metadata, written.wanted, pacer)?;
             if record.metadata.is_directory && self.is_state_damaged() && is_mostly_linked(&record.path_in(dir))? {

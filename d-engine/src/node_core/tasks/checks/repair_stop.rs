@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use d_engine_api::{CheckVerdict, NodeReport};
+use d_engine_api::NodeReport;
 use d_engine_core::Member;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
@@ -101,7 +101,7 @@ impl NodeCore {
 
 /// While the replicas differ without a majority, this one may be the only correct one.
 fn dispute(view: &View) -> Option<Obstacle> {
-    let check = view.maintenance().check.filter(|check| check.verdict == CheckVerdict::NoMajority)?;
+    let check = view.maintenance().check.filter(|check| check.verdict.is_dispute())?;
     Some(Obstacle::Blocked(format!("no other member is known to have the correct state: {check}")))
 }
 

@@ -1,6 +1,6 @@
 //! Compares the members' digests. The leader's has no extra weight, and no member is blamed without a majority.
 
-use d_engine_api::{CheckReport, CheckVerdict, DigestReport};
+use d_engine_api::{CheckReport, CheckVerdict, DigestReport, NodeReport};
 use d_engine_core::{Membership, StateDigest};
 use d_engine_raft::NodeId;
 
@@ -39,12 +39,37 @@ pub(super) fn judge(membership: &Membership, reports: &[Option<DigestReport>]) -
     (report, majority)
 }
 
-/// Repeats a `previous` verdict of `NoMajority` in the `report` of a check that found no majority and missed one of the replicas that
+/// Withdraws the majority unless one version of the state machine has applied the commands of all `measured` replicas. A minority
+/// may be right otherwise, and stays so after the others have been upgraded. Returns that version, or else 1.
+pub(super) fn allow_for_versions(
+    report: &mut CheckReport,
+    majority: &mut Option<StateDigest>,
+    measured: &[Option<NodeReport>],
+) -> u32 {
+    let mut versions = measured.iter().flatten().map(|it| it.machine_version.unwrap_or(1));
+    let first = versions.next().unwrap_or(1);
+    // Without digests, no check ever finds the replicas equal.
+    let mut digests = measured.iter().flatten().filter_map(|it| it.digest.as_ref());
+    if versions.all(|version| version == first) && !digests.any(|it| it.spans_versions && it.sha256.is_some()) {
+        return first;
+    }
+    *majority = None;
+    if report.verdict == CheckVerdict::Diverged {
+        let all = measured.iter().flatten().map(|it| it.status.node);
+        report.differing = all.filter(|node| !report.unchecked.contains(node)).collect();
+    }
+    if report.verdict.is_alarm() {
+        report.verdict = CheckVerdict::VersionsDiffer;
+    }
+    1
+}
+
+/// Repeats a `previous` dispute in the `report` of a check that found no majority and missed one of the replicas that
 /// differed. That replica may be the only correct one.
 pub(super) fn keep_dispute(report: &mut CheckReport, previous: &CheckReport) {
     let has_missed = previous.differing.iter().any(|node| report.unchecked.contains(node));
-    if previous.verdict == CheckVerdict::NoMajority && has_missed {
-        report.verdict = CheckVerdict::NoMajority;
+    if previous.verdict.is_dispute() && has_missed {
+        report.verdict = previous.verdict;
         report.differing.extend(&previous.differing);
         report.differing.sort_unstable();
         report.differing.dedup();

@@ -1,0 +1,28 @@
+//! Lists the versions of a custom state machine that the members run.
+
+use std::collections::BTreeMap;
+
+use d_engine_core::KEY_VALUE_MACHINE;
+
+use super::{ClusterNote, ClusterView, NoteLevel};
+use crate::readiness::nodes;
+
+impl ClusterView {
+    pub(super) fn version_note(&self) -> Option<ClusterNote> {
+        let started = || self.reports().filter(|(_, report)| report.status.incarnation != 0);
+        let mut versions: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
+        for (node, report) in started() {
+            versions.entry(report.machine_version.unwrap_or(1)).or_default().push(node);
+        }
+        let name = started().map(|(_, report)| &report.names.state_machine).find(|name| !name.is_empty())?;
+        if name == KEY_VALUE_MACHINE && versions.keys().all(|version| *version == 1) {
+            return None;
+        }
+        let needed = started().filter_map(|(_, report)| report.needed_machine_version).max().unwrap_or(1);
+        let each: Vec<_> =
+            versions.iter().map(|(version, ids)| format!("version {version} on {}", nodes(ids))).collect();
+        let text = format!("{name}, {}; the data needs version {needed}", each.join(", "));
+        let level = if versions.len() > 1 { NoteLevel::Warning } else { NoteLevel::Info };
+        Some(ClusterNote::new("state machine", level, &[], text))
+    }
+}
