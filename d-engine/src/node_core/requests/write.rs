@@ -11,7 +11,7 @@ use crate::event_loop::{Applied, Kind, NotAccepted, Permit, Refusal};
 use crate::metrics::Failure;
 use crate::node_core::NodeCore;
 use crate::node_core::requests::outcome::outcome_of_write;
-use crate::transport::Attempt;
+use crate::transport::{Attempt, is_refusal_for_space};
 use crate::util::{spans, trace};
 
 impl NodeCore {
@@ -73,6 +73,7 @@ impl NodeCore {
             }
             let mut is_in_doubt = false;
             let error = loop {
+                let mut refusal = None;
                 match self.view.leader() {
                     Some(leader) if leader != self.id() && forward == Forward::ToLeader => {
                         if let Err(error) = self.check_reaches(leader) {
@@ -93,6 +94,8 @@ impl NodeCore {
                                 return Ok(reply);
                             }
                             Ok(Attempt::NotLeader) => {}
+                            // That leader may be about to hand over to a node with room.
+                            Err(error) if is_refusal_for_space(&error) => refusal = Some(Box::new(error)),
                             Err(ClientError::Unknown) if self.is_keep_alive(&command) => is_in_doubt = true,
                             Err(error) => break error,
                         }
@@ -137,7 +140,7 @@ impl NodeCore {
                 }
                 // Boxed, or the future of every call would carry the room for its timer.
                 if let Err(error) = Box::pin(self.wait_for_leader(deadline)).await {
-                    break error;
+                    break refusal.map_or(error, |refusal| *refusal);
                 }
             };
             // Once an attempt may have been applied, no later error may claim that the write had no effect.
