@@ -22,8 +22,6 @@ pub(super) fn judge(evidence: &Evidence) -> Vec<Finding> {
 
 const MEMBERS: &str = "members";
 const RECOVER: &str = "d-engine recover --help";
-const FREE_SPACE: &str =
-    "free up disk space: enlarge the volume, delete other files, or delete keys and compact the history";
 
 fn members(evidence: &Evidence) -> Vec<Finding> {
     let view = &evidence.view;
@@ -71,7 +69,7 @@ fn absent(node: &NodeView, evidence: &Evidence) -> Option<Finding> {
         }
         Ok(_) if is_short_of_space(node) => Finding::problem(MEMBERS, format!("{name} is short of disk space: {why}"))
             .expected("every member has room for more data")
-            .advice(FREE_SPACE),
+            .advice(how_to_free_space(node)),
         Ok(report) if awaits_repair(report) => {
             let why = report.status.failure.as_deref().unwrap_or_default();
             Finding::problem(MEMBERS, format!("{name} cannot start: {why}"))
@@ -130,6 +128,18 @@ fn absent(node: &NodeView, evidence: &Evidence) -> Option<Finding> {
 
 fn is_short_of_space(node: &NodeView) -> bool {
     node.report.as_ref().is_ok_and(|report| report.failure_kind == Some(FailureKind::DiskFull))
+}
+
+fn how_to_free_space(node: &NodeView) -> &'static str {
+    // An old version reports no name.
+    match node.report.as_ref().map_or("", |report| &report.names.state_machine) {
+        "" | d_engine::state_machine::KEY_VALUE_MACHINE => {
+            "free up disk space: enlarge the volume, delete other files, or delete keys and compact the history"
+        }
+        _ => {
+            "free up disk space: enlarge the volume, delete other files, or delete data with the state machine's own commands"
+        }
+    }
 }
 
 /// A member that does not answer here.
@@ -237,8 +247,9 @@ fn quorum(evidence: &Evidence) -> Vec<Finding> {
             }
             let voters = view.nodes.iter().filter(|node| node.kind.as_deref().is_some_and(|kind| kind != "learner"));
             let is_quorum_running = voters.clone().filter(|node| node.report.is_ok()).count() >= view.quorum();
-            if is_quorum_running && voters.clone().any(is_short_of_space) {
-                return vec![finding.expected("a majority of the voters have room for more data").advice(FREE_SPACE)];
+            if is_quorum_running && let Some(short) = voters.clone().find(|node| is_short_of_space(node)) {
+                let finding = finding.expected("a majority of the voters have room for more data");
+                return vec![finding.advice(how_to_free_space(short))];
             }
             if view.is_blocked_by_leader() || view.leader().is_some() && voters.clone().all(|node| node.counts) {
                 let finding = finding.expected("the leader and a majority of the voters keep up with the log");

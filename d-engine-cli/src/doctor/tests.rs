@@ -85,6 +85,21 @@ fn settings_that_differ_or_are_not_reported_are_a_warning() {
 }
 
 #[test]
+fn the_advice_on_a_shortage_fits_the_state_machine() {
+    for (name, expected) in [("key-value", "delete keys"), ("documents", "the state machine's own commands")] {
+        let mut nodes = healthy();
+        for (report, _) in &mut nodes {
+            report.status.failure = Some("no space left for more data".to_owned());
+            report.failure_kind = Some(d_engine::cluster::FailureKind::DiskFull);
+            report.names.state_machine = name.to_owned();
+        }
+        let mut findings = judge(&evidence(nodes, &[]));
+        findings.retain(|finding| finding.verdict == Verdict::Problem);
+        assert!(findings.len() > 1 && findings.iter().all(|it| format!("{it:?}").contains(expected)), "{findings:?}");
+    }
+}
+
+#[test]
 fn a_shortage_of_space_is_answered_with_freeing_space() {
     let mut nodes = healthy();
     for (report, _) in &mut nodes {

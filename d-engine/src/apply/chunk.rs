@@ -236,6 +236,7 @@ impl Applier {
         self.terms.extend(entries.chunk_by(|a, b| a.term == b.term).map(|run| run[0].id()));
         let term = entries.last().map(|entry| entry.term);
         entries.retain(|entry| entry.kind == EntryKind::Command);
+        self.reclaim.see(&entries, &*self.machine);
         Ok((Chunk { first, last, term, last_command: entries.last().map(Entry::id), access_change }, entries))
     }
 

@@ -147,6 +147,16 @@ pub(crate) fn is_data_on_disk(machine: &dyn StateMachine) -> bool {
     machine.key_value_counts().is_some_and(|counts| counts.memory_bytes.is_none())
 }
 
+/// Whether the state machine keeps its data on disk, in the key-value store or in a database of its own.
+pub(crate) fn needs_wide_margins(machine: &dyn StateMachine) -> bool {
+    is_data_on_disk(machine) || machine.has_durable_state() && machine.key_value_counts().is_none()
+}
+
+/// Whether the state machine says that a command adds data. An error or a panic leaves that unknown.
+pub(crate) fn described_as_adding(machine: &dyn StateMachine, command: &[u8]) -> Option<bool> {
+    catch(|| machine.describe_command(command)).ok()?.ok()?.adds_data
+}
+
 #[cfg(test)]
 mod tests {
     use d_engine_mem::MemKvStore;

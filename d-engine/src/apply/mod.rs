@@ -38,6 +38,7 @@ use crate::damage::{Damage, FailedApply};
 use crate::disk::shortage::retry_while_short;
 use crate::event_loop::{EventLoop, Refusal};
 use crate::util::queue::Sleep;
+use crate::view::View;
 use crate::view::promotions::Promotions;
 use crate::view::versions::Versions;
 use access_floor::AccessFloor;
@@ -79,6 +80,8 @@ pub(crate) struct Applier {
     pub(crate) recent: Arc<Mutex<RecentResults>>,
     snapshots: Snapshots,
     reclaim: Reclaim,
+    /// Shows whether disks are short of space.
+    pub(crate) view: Option<Arc<View>>,
     pub(crate) checks: Option<Checks>,
     /// Records the learners that are meant to vote.
     pub(crate) promotions: Arc<Promotions>,
@@ -128,6 +131,7 @@ impl Applier {
             recent: Arc::default(),
             reclaim: Reclaim::new(&snapshots, storage.cache_bytes),
             snapshots,
+            view: None,
             checks: None,
             promotions: Arc::default(),
             versions: Arc::clone(&clock.versions),
@@ -231,6 +235,9 @@ impl Applier {
     fn tick(&mut self, events: &EventLoop) {
         if self.clock.maybe_tick(self.failed.is_none().then_some(&*self.machine), events) {
             self.reclaim.tick(&mut self.snapshots);
+            if let Some(view) = self.view.as_ref().filter(|_| self.failed.is_none()) {
+                self.reclaim.tick_custom(&mut self.snapshots, &view.space);
+            }
             self.access_floor.retry();
         }
     }
@@ -308,6 +315,7 @@ impl Applier {
         if let Err(error) = self.require_version(needed.unwrap_or(1), last_included, events) {
             return self.report(last_included.index, last_included.index, Err(error), events);
         }
+        self.reclaim.interrupt();
         let files = Arc::clone(&self.snapshots.files);
         let _no_flush = match files.wait_to_install(self.machine.key_value_counts()) {
             Ok(guard) => guard,

@@ -1,17 +1,24 @@
 //! Returns the memory that a store's cache has freed, and memory and disk space after the state has shrunk, also on an idle node.
 //!
 //! A store can also report that it has grown while the state has not. It is then asked to shrink once the writes have calmed down.
+//!
+//! A custom state machine does not report its size, so [`deletions`] watches its commands during a shortage of disk space.
+
+mod deletions;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-use d_engine_core::release_free_memory;
+use d_engine_core::{Entry, StateMachine, release_free_memory};
 
+use super::machine::described_as_adding;
 use super::snapshots::Snapshots;
 use super::trimmer::CacheTrimmer;
 use crate::damage::is_disk_full;
+use crate::space::state::Space;
 use crate::util::threads::spawn;
+use deletions::{Deletions, Evidence, Pressure};
 
 /// Less than this is not worth returning.
 const BYTES_MIN: u64 = 16 << 20;
@@ -25,9 +32,11 @@ const CALM_REVISIONS_PER_TICK: u64 = 100;
 const BLOAT_PAUSE_TICKS_MIN: u32 = 600;
 const BLOAT_PAUSE_FACTOR: u32 = 50;
 
-/// Tracks the size of the data. Does nothing if the state machine does not report it.
+/// Tracks the size of the data, or the deletions of a state machine that does not report it.
 pub(super) struct Reclaim {
     sizes: Sizes,
+    /// Present for a custom state machine.
+    deletions: Option<Deletions>,
     trimmer: CacheTrimmer,
     releasing: Option<JoinHandle<()>>,
     flags: Arc<Flags>,
@@ -46,18 +55,22 @@ struct Flags {
     has_failed: AtomicBool,
     /// The state machine has yet to release its space, because there was no room for that.
     owes_release: AtomicBool,
+    /// The directory of a custom state machine has shrunk.
+    has_shrunk: AtomicBool,
 }
 
 impl Reclaim {
     /// Starts from the largest copy of the state on disk, because the state may have shrunk just before the node stopped.
     pub(super) fn new(snapshots: &Snapshots, cache_bytes: u64) -> Self {
         let peak = snapshots.last_size().max(snapshots.files.saved_copy_bytes(&*snapshots.machine));
+        let is_custom = !snapshots.machine.is_key_value() && snapshots.machine.key_value_counts().is_none();
         Self {
             sizes: Sizes { peak, ..Sizes::default() },
+            deletions: is_custom.then(Deletions::default),
             trimmer: CacheTrimmer::new(cache_bytes),
             releasing: None,
             flags: Arc::default(),
-            due_in: Some(TICKS_PER_CHECK),
+            due_in: (!is_custom).then_some(TICKS_PER_CHECK),
             retry_ticks: TICKS_PER_CHECK,
             lull: Lull::default(),
             wants_snapshot: false,
@@ -97,6 +110,42 @@ impl Reclaim {
         }
     }
 
+    /// Looks for deletions among commands that are about to be applied, but only during a shortage.
+    pub(super) fn see(&mut self, commands: &[Entry], machine: &dyn StateMachine) {
+        if let Some(deletions) = &mut self.deletions {
+            deletions.see(commands.iter().map(|command| described_as_adding(machine, &command.data)));
+        }
+    }
+
+    /// The tick for a custom state machine that has not failed.
+    pub(super) fn tick_custom(&mut self, snapshots: &mut Snapshots, space: &Space) {
+        if self.deletions.is_none() {
+            return;
+        }
+        // A build that began earlier may have linked the old files, so it must not count as the snapshot that follows.
+        if self.releasing.as_ref().is_some_and(JoinHandle::is_finished) && !snapshots.is_building() {
+            self.released(snapshots);
+            snapshots.replace_soon();
+            if self.flags.has_shrunk.swap(false, Ordering::Relaxed) {
+                snapshots.store.note_shrunk_state(snapshots.last_command().index);
+            }
+            // The next tick sees the snapshot being built.
+            return;
+        }
+        let Some(deletions) = &mut self.deletions else { return };
+        if let Some(ticks) = self.due_in.take() {
+            deletions.retry_after(ticks);
+        }
+        let is_busy = self.releasing.is_some() || snapshots.is_building();
+        let due = deletions.tick(Pressure::of(space), is_busy);
+        space.set_awaits_reclaim(deletions.needs_reserve());
+        let Some(evidence) = due else { return };
+        if evidence == Evidence::Described {
+            snapshots.store.note_deletions();
+        }
+        self.release(snapshots, Cause::Shortage);
+    }
+
     fn release(&mut self, snapshots: &Snapshots, cause: Cause) {
         let has_shrunk = cause == Cause::Shrunk;
         let (node, machine, flags) = (snapshots.node, Arc::clone(&snapshots.machine), Arc::clone(&self.flags));
@@ -104,6 +153,13 @@ impl Reclaim {
         let files = Arc::clone(&snapshots.files);
         let must_release = flags.owes_release.swap(false, Ordering::Relaxed) || has_shrunk;
         let release = move || {
+            if cause == Cause::Shortage {
+                // A custom state machine may write by path, and so into a directory that has taken the place of the node's.
+                if let Err(error) = files.snapshots.check_place() {
+                    return warn(error.to_string());
+                }
+                files.measure();
+            }
             if must_release && let Err(error) = files.release_space_of(&*machine) {
                 flags.owes_release.store(is_disk_full(&error), Ordering::Relaxed);
                 flags.has_failed.store(is_disk_full(&error), Ordering::Relaxed);
@@ -121,11 +177,15 @@ impl Reclaim {
                 flags.has_failed.store(true, Ordering::Relaxed);
                 warn(error.to_string());
             }
+            if cause == Cause::Shortage && files.measure_shrinkage() {
+                tracing::info!(node, "the state machine has freed the space of deleted data");
+                flags.has_shrunk.store(true, Ordering::Relaxed);
+            }
         };
         let thread = spawn(format!("d-engine-{node}-release"), release, warn);
         self.releasing = thread.map_err(|error| warn(error.to_string())).ok();
         self.due_in = self.releasing.is_none().then_some(RETRY_TICKS_MAX);
-        self.wants_snapshot |= has_shrunk;
+        self.wants_snapshot |= has_shrunk || cause == Cause::Shortage;
     }
 
     fn released(&mut self, snapshots: &mut Snapshots) {
@@ -138,6 +198,14 @@ impl Reclaim {
             (self.due_in, self.retry_ticks) = (Some(self.retry_ticks), RETRY_TICKS_MAX.min(2 * self.retry_ticks));
         } else {
             self.retry_ticks = TICKS_PER_CHECK;
+        }
+    }
+
+    /// Cancels the work of a custom state machine and waits for it. The machine need not expect that call while it replaces its database.
+    pub(super) fn interrupt(&mut self) {
+        if self.deletions.is_some() {
+            self.finish();
+            self.flags = Arc::default();
         }
     }
 
@@ -167,6 +235,8 @@ enum Cause {
     /// The state may have shrunk unobserved, or an attempt has failed.
     Due,
     Bloat,
+    /// A custom state machine may hold deleted data, and a disk is short of space.
+    Shortage,
 }
 
 /// Finds a good time to shrink a bloated store.

@@ -26,6 +26,8 @@ pub(crate) struct StateFiles {
     pub(crate) own_stores: OwnStores,
     estimated_bytes: AtomicU64,
     portable_bytes: AtomicU64,
+    /// The largest size of a custom state's directory since it was last seen to shrink.
+    peak_bytes: AtomicU64,
     flushing: Mutex<()>,
     has_failed: AtomicBool,
 }
@@ -38,6 +40,7 @@ impl StateFiles {
             own_stores: OwnStores::Unknown,
             estimated_bytes: AtomicU64::new(0),
             portable_bytes: AtomicU64::new(0),
+            peak_bytes: AtomicU64::new(0),
             flushing: Mutex::default(),
             has_failed: AtomicBool::new(false),
         }
@@ -129,9 +132,9 @@ impl StateFiles {
         self.snapshots.with_room(&Job::Rewrite { dir, size }, || machine.release_space())
     }
 
-    /// Gives up the spare snapshot if that makes room for the key-value store.
+    /// Gives up the spare snapshot if that makes room for the state machine's own files.
     pub(super) fn make_room(&self) {
-        if let Some(dir) = self.existing(KV) {
+        if let Some(dir) = self.existing(KV).or_else(|| self.existing(STATE)) {
             self.snapshots.make_room_in(&dir);
         }
     }
@@ -164,8 +167,28 @@ impl StateFiles {
 
     /// Raises the estimate to the size of the directory. A smaller size proves nothing, because the data may be on a server.
     pub(super) fn measure(&self) {
-        let bytes = self.existing(STATE).map_or(0, |dir| size_on_disk(&dir));
+        let bytes = self.directory_bytes();
         self.estimated_bytes.fetch_max(bytes, Ordering::Relaxed);
+        self.peak_bytes.fetch_max(bytes, Ordering::Relaxed);
+    }
+
+    /// Lowers the estimates in proportion if the directory has shrunk by an eighth, and returns whether it has.
+    pub(super) fn measure_shrinkage(&self) -> bool {
+        let bytes = self.directory_bytes();
+        let peak = self.peak_bytes.fetch_max(bytes, Ordering::Relaxed);
+        if peak.saturating_sub(bytes) < LARGE_JOB_BYTES.max(peak / 8) {
+            return false;
+        }
+        self.peak_bytes.store(bytes, Ordering::Relaxed);
+        for estimate in [&self.estimated_bytes, &self.portable_bytes] {
+            let lowered = u128::from(estimate.load(Ordering::Relaxed)) * u128::from(bytes) / u128::from(peak);
+            estimate.store(lowered as u64, Ordering::Relaxed);
+        }
+        true
+    }
+
+    fn directory_bytes(&self) -> u64 {
+        self.existing(STATE).map_or(0, |dir| size_on_disk(&dir))
     }
 
     /// The size of the copy on disk of a state that is kept in memory; 0 for any other state.
@@ -197,4 +220,28 @@ pub(super) fn has_only_a_store(machine: &dyn StateMachine) -> bool {
 /// Flushes only the store of the key-value state machine. Its `flush` also finishes large deletions and saves the watch history.
 pub(crate) fn flush_store(machine: &dyn StateMachine) -> Result<()> {
     machine.release_space()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_estimates_of_a_custom_state_shrink_with_its_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Arc::new(SnapshotStore::temporary(dir.path().join("snapshots"), 1));
+        let files = StateFiles::new(Some(dir.path().into()), store);
+        std::fs::create_dir(dir.path().join(STATE)).unwrap();
+        let tables = ["a", "b"].map(|name| dir.path().join(STATE).join(name));
+        // Random, because the file system may compress them.
+        let data: Vec<u8> = std::iter::repeat_with(|| fastrand::u8(..)).take(2 << 20).collect();
+        tables.iter().for_each(|table| std::fs::write(table, &data).unwrap());
+        files.note_portable_bytes(100 << 20);
+        assert!(!files.measure_shrinkage());
+        std::fs::remove_file(&tables[0]).unwrap();
+        assert!(files.measure_shrinkage() && !files.measure_shrinkage());
+        assert!(
+            [files.estimated_bytes(), files.portable_bytes()].iter().all(|bytes| (45..55).contains(&(bytes >> 20)))
+        );
+    }
 }

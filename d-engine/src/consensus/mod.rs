@@ -16,7 +16,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use d_engine_core::LogStore;
 use d_engine_raft::{
     Answer, Body, Command, Driver, Event as CoreEvent, Input, Message, NodeId, Rejection, SnapshotTask,
@@ -36,7 +35,7 @@ use crate::event_loop::batching::{Groups, Hold};
 use crate::event_loop::{Apply, Committed, Event, EventLoop, LoopBody, Pruning, Refusal};
 use crate::metrics::Work;
 use crate::snapshots::store::SnapshotStore;
-use crate::space::intake::Intake;
+use crate::space::intake::{Classifier, Intake};
 use crate::transport::Transport;
 use crate::util::clock::Clock;
 use crate::util::trace;
@@ -72,7 +71,7 @@ pub(crate) struct Parts {
     /// How long the node may go without progress before it is reported as stalled.
     pub(crate) stall_limit: Duration,
     /// Whether a command is one that a follower without room defers.
-    pub(crate) adds_data: fn(&Bytes) -> bool,
+    pub(crate) adds_data: Classifier,
 }
 
 pub(crate) struct Consensus {
@@ -108,7 +107,7 @@ impl Consensus {
             groups: Groups::new(Arc::clone(&parts.work)),
             remote_results: RemoteResults::new(Arc::clone(&parts.recent_results)),
             stalls: StallDetector::new(parts.stall_limit),
-            intake: Intake::new(parts.adds_data),
+            intake: Intake::new(Arc::clone(&parts.adds_data)),
             parts,
             events: Vec::new(),
             calls: Calls::default(),

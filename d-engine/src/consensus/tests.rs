@@ -47,7 +47,7 @@ fn consensus_by(clock: Arc<dyn Clock>, tokio: &Handle) -> Consensus {
         work: Arc::default(),
         recent_results: Arc::default(),
         stall_limit: config.stall_limit(),
-        adds_data: |_| false,
+        adds_data: Arc::new(|_| Some(false)),
         tokio: tokio.clone(),
     })
 }

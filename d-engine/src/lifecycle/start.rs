@@ -220,6 +220,7 @@ async fn run(setup: Setup) -> Started {
     ticks.versions = Arc::clone(&view.versions);
     let mut applier = Applier::new(log.clone(), &node.config.storage, applied.clone(), policy, ticks);
     applier.promotions = Arc::clone(&view.promotions);
+    applier.view = Some(Arc::clone(&view));
     applier.is_installing = Arc::clone(&view.is_installing);
     applier.access_floor = recovered.access_floor;
     applier.replay_until = view.status().last.index;

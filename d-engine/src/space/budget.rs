@@ -136,6 +136,13 @@ impl Budget {
         });
     }
 
+    /// Data of unknown size has been deleted, so the job may fit now. It still rests after its failure.
+    pub(crate) fn note_deletions(&mut self) {
+        if let Some(failure) = &mut self.failure {
+            failure.needed = None;
+        }
+    }
+
     pub(crate) fn note_success(&mut self) {
         *self = Self::default();
     }
@@ -200,6 +207,16 @@ mod tests {
         budget.note_failure(demand(100, 160), now, now);
         let admit = |(data, free)| budget.admit("copying", &[demand(data, free)], now + 30 * SECOND).is_ok();
         assert_eq!([(100, 160), (100, 170), (100, 181), (80, 160)].map(admit), [false, false, true, true]);
+    }
+
+    #[test]
+    fn deletions_of_unknown_size_allow_another_attempt_after_the_rest() {
+        let start = Instant::now();
+        let mut budget = Budget::default();
+        budget.note_failure(demand(100, 160), start, start + SECOND);
+        budget.note_deletions();
+        let admit = |seconds: u32| budget.admit("copying", &[demand(100, 160)], start + seconds * SECOND).is_ok();
+        assert_eq!([10, 20].map(admit), [false, true]);
     }
 
     #[test]

@@ -28,6 +28,8 @@ pub(crate) struct Facts<'a> {
     pub(crate) allocated_log_bytes: u64,
     /// The node needs the leader's snapshot, and had no room for it.
     pub(crate) has_refused_snapshot: bool,
+    /// A custom state machine is about to reclaim space, or is doing so.
+    pub(crate) awaits_reclaim: bool,
 }
 
 impl<'a> Facts<'a> {
@@ -44,6 +46,7 @@ impl<'a> Facts<'a> {
             history_bytes: 0,
             allocated_log_bytes: 0,
             has_refused_snapshot: false,
+            awaits_reclaim: false,
         }
     }
 }
@@ -98,7 +101,9 @@ pub(crate) fn decide(facts: &Facts<'_>, memory: &mut Memory) -> Action {
     memory.has_tried_in_shortage = is_short && (memory.has_tried_in_shortage || snapshot.is_some());
     let give_up = match facts.room.level {
         Level::Ample | Level::Tight => GiveUp::Nothing,
-        Level::Short if snapshot.is_some() || facts.has_refused_snapshot => GiveUp::SpareAndReserve,
+        Level::Short if snapshot.is_some() || facts.has_refused_snapshot || facts.awaits_reclaim => {
+            GiveUp::SpareAndReserve
+        }
         Level::Short => GiveUp::Spare,
     };
     Action { check_store, give_up, snapshot }

@@ -2,10 +2,12 @@
 //!
 //! A leader accepts writes as long as a quorum has room. A follower that has used half of its headroom therefore defers the first entry
 //! that adds data, and all that follow it. That leaves room for the snapshot that the leader takes once data has been deleted. If the
-//! leader cannot commit without this follower, `node_core/tasks/space/quorum.rs` lets the entries pass.
+//! leader cannot commit without this follower, `node_core/tasks/space/quorum.rs` lets the entries pass. A command that its state
+//! machine does not describe counts as adding data once the margin is critical.
 //!
 //! Messages are only shortened, to ones that the leader could have sent. A leader of any version sees a slow follower.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -13,19 +15,20 @@ use d_engine_core::{Entry, EntryKind, LogId};
 use d_engine_raft::{Body, Message};
 
 use crate::space::level::Level;
-use crate::space::state::Space;
+use crate::space::state::{MESSAGE_BYTES_MIN, Space};
 
 /// What a follower still accepts without room, so that a few writes do not leave it behind when another program has filled the disk.
 const ALLOWANCE_BYTES: usize = 4 << 20;
-/// The log may pad each message to this size.
-const MESSAGE_BYTES_MIN: usize = 4 << 10;
 /// An estimate of what unapplied entries will add to the disk, as a multiple of their size.
 const UNAPPLIED_FACTOR: u64 = 2;
 /// How long the gap in the log is hidden from the leader. It then sends the entries again, or a snapshot if it has purged them.
 const PAUSE: Duration = Duration::from_secs(2);
 
+/// Says whether a command adds data, or `None` if that is unknown.
+pub(crate) type Classifier = Arc<dyn Fn(&Bytes) -> Option<bool> + Send + Sync>;
+
 pub(crate) struct Intake {
-    adds_data: fn(&Bytes) -> bool,
+    adds_data: Classifier,
     /// The part of the allowance that is used.
     accepted_bytes: usize,
     pause: Option<Pause>,
@@ -40,7 +43,7 @@ struct Pause {
 }
 
 impl Intake {
-    pub(crate) fn new(adds_data: fn(&Bytes) -> bool) -> Self {
+    pub(crate) fn new(adds_data: Classifier) -> Self {
         Self { adds_data, accepted_bytes: 0, pause: None }
     }
 
@@ -63,7 +66,9 @@ impl Intake {
             append.entries.clear();
             return;
         }
-        let adds_data = |entry: &Entry| entry.kind == EntryKind::Command && (self.adds_data)(&entry.data);
+        let adds_data = |entry: &Entry| {
+            entry.kind == EntryKind::Command && (self.adds_data)(&entry.data).unwrap_or(room.is_critical)
+        };
         let Some(first) = append.entries.iter().position(adds_data) else { return };
         if self.accepted_bytes < ALLOWANCE_BYTES && !room.is_critical {
             self.accepted_bytes += append.entries.iter().map(Entry::encoded_len).sum::<usize>().max(MESSAGE_BYTES_MIN);
@@ -86,7 +91,7 @@ mod tests {
     fn short_follower(is_critical: bool) -> (Intake, Space) {
         let space = Space::default();
         space.set_room(Room { level: Level::Short, for_entries: 0, is_critical, ..Room::default() });
-        (Intake::new(|command| command.starts_with(b"put")), space)
+        (Intake::new(Arc::new(|command| (command != "unknown").then(|| command == "put"))), space)
     }
 
     /// Returns where a message ends once it is limited. Its commands follow entry `commit`.
@@ -115,6 +120,14 @@ mod tests {
         space.set_needed_for(LogId::new(1, 11));
         assert_eq!(end(&mut intake, &space, 1, 10, &["put"]), 11);
         assert_eq!(end(&mut intake, &space, 1, 11, &["put"]), 11);
+    }
+
+    #[test]
+    fn undescribed_commands_pass_until_the_margin_is_critical() {
+        for (is_critical, deferred) in [(false, None), (true, Some(0))] {
+            let (mut intake, space) = short_follower(is_critical);
+            assert_eq!((0..2_000).find(|last| end(&mut intake, &space, 1, *last, &["unknown"]) == *last), deferred);
+        }
     }
 
     #[test]

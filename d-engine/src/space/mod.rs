@@ -6,6 +6,9 @@
 //! | `Tight` | The same. Takes snapshots early, so that it can purge the log ([`decide`]) | Takes snapshots early. Defers entries only if its unapplied ones would use up the room | The same |
 //! | `Short` | Hands over if it can. Rejects writes that add data, and serves reads and deletes | Defers entries that add data once half of the headroom is used, unless the leader needs it ([`intake`]) | The same. The spare snapshot is removed, and the [`reserve`] is released for a snapshot |
 //!
+//! A custom state machine says which commands add data. Those that it does not describe count as such once the margin is critical.
+//! `apply/reclaim.rs` asks it to free the space of deleted data.
+//!
 //! The tasks that measure and act are in `node_core/tasks/space.rs` and its folder. They are separate because each may wait for
 //! something else: a disk, a snapshot or a peer. `node_core/requests/write_checks.rs` rejects the writes.
 

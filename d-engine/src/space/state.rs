@@ -12,6 +12,10 @@ use crate::util::sync::lock;
 
 /// A leader repeats its offer of a snapshot, or a deferred entry, well within this time.
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(10);
+/// How much of undescribed commands a leader with room sends to voters that are short of space. It cannot measure their margins.
+const UNDESCRIBED_BYTES_MAX: usize = 16 << 20;
+/// The log may pad each message to this size.
+pub(super) const MESSAGE_BYTES_MIN: usize = 4 << 10;
 
 #[derive(Default)]
 pub(crate) struct Space {
@@ -25,6 +29,12 @@ struct State {
     room: Room,
     /// The other voters that are short of space, if this node leads and has no quorum without them.
     needed_voters: Vec<NodeId>,
+    /// The part of [`UNDESCRIBED_BYTES_MAX`] that is used.
+    undescribed_bytes: usize,
+    /// This node leads, and another member is short of space.
+    has_short_follower: bool,
+    /// A custom state machine has yet to reclaim the space of deleted data.
+    awaits_reclaim: bool,
     refused: Option<RefusedSnapshot>,
     /// The index of the latest entry for which this follower had no room, and when it arrived.
     deferred: Option<(u64, Instant)>,
@@ -49,7 +59,38 @@ impl Space {
     }
 
     pub(crate) fn set_needed_voters(&self, voters: Vec<NodeId>) {
-        self.update(|state| state.needed_voters = voters);
+        self.update(|state| {
+            if voters.is_empty() {
+                state.undescribed_bytes = 0;
+            }
+            state.needed_voters = voters;
+        });
+    }
+
+    /// Whether a leader may accept a command of `len` bytes during a shortage, without knowing whether it adds data. Counts the command.
+    pub(crate) fn admit_undescribed(&self, len: usize) -> bool {
+        let mut state = lock(&self.state);
+        let is_admitted = !state.room.is_critical && state.undescribed_bytes < UNDESCRIBED_BYTES_MAX;
+        if is_admitted && state.room.level != Level::Short {
+            state.undescribed_bytes += len.max(MESSAGE_BYTES_MIN);
+        }
+        is_admitted
+    }
+
+    pub(crate) fn set_has_short_follower(&self, has_short_follower: bool) {
+        lock(&self.state).has_short_follower = has_short_follower;
+    }
+
+    pub(crate) fn has_short_follower(&self) -> bool {
+        lock(&self.state).has_short_follower
+    }
+
+    pub(crate) fn set_awaits_reclaim(&self, awaits_reclaim: bool) {
+        lock(&self.state).awaits_reclaim = awaits_reclaim;
+    }
+
+    pub(crate) fn awaits_reclaim(&self) -> bool {
+        lock(&self.state).awaits_reclaim
     }
 
     /// Records an offer of the snapshot up to `index`, and why it does not fit, if it does not.
@@ -98,5 +139,23 @@ impl Space {
         let mut state = lock(&self.state);
         change(&mut state);
         self.is_short.store(state.room.level == Level::Short || !state.needed_voters.is_empty(), Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn undescribed_commands_pass_until_a_margin_may_be_critical() {
+        let space = Space::default();
+        let admitted = || (0..100).take_while(|_| space.admit_undescribed(1 << 20)).count();
+        space.set_needed_voters(vec![2]);
+        assert_eq!([admitted(), admitted()], [16, 0], "only the followers are short");
+        space.set_needed_voters(Vec::new());
+        for (is_critical, expected) in [(false, 100), (true, 0)] {
+            space.set_room(Room { level: Level::Short, is_critical, ..Room::default() });
+            assert_eq!(admitted(), expected);
+        }
     }
 }

@@ -147,7 +147,7 @@ impl Sending {
     /// Fails if the replica still refuses the last snapshot. That file may be gone, so an accepted transfer is cancelled.
     async fn repeat_refused_offer(&self) -> Result<(), String> {
         let refused = lock(&self.retries).refused_offer(Instant::now());
-        if let Some(offer) = refused {
+        if let Some(offer) = refused.filter(|offer| !self.store.has_shrunk_since(offer.metadata.last_included.index)) {
             self.transport.offer_snapshot(self.to, SnapshotOffer { term: self.term, ..offer }).await.map(drop)?;
             lock(&self.retries).refused = None;
         }

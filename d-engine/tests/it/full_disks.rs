@@ -1,5 +1,7 @@
 //! A full disk has a way out, on every durable backend. These tests mount small file systems, which requires root.
 
+mod custom_machine;
+
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};

@@ -64,6 +64,8 @@ pub(super) struct Schedule {
     is_supported: bool,
     /// A snapshot is due regardless of the thresholds.
     is_wanted: bool,
+    /// The newest snapshot must be replaced, even if nothing has been applied since.
+    is_outdated: bool,
     reviewed_at: Instant,
     /// When a portable snapshot was last needed.
     demanded_at: Instant,
@@ -80,6 +82,7 @@ impl Schedule {
             not_before: None,
             is_supported: true,
             is_wanted: false,
+            is_outdated: false,
             reviewed_at: Instant::now(),
             demanded_at: Instant::now(),
         }
@@ -143,7 +146,8 @@ impl Snapshots {
         self.last_command().index >= self.schedule.last_at
             && self.schedule.is_supported
             && !self.schedule.is_resting()
-            && self.store.is_replacement_due(self.method != Method::Copy, self.schedule.demanded_at.elapsed())
+            && (self.schedule.is_outdated
+                || self.store.is_replacement_due(self.method != Method::Copy, self.schedule.demanded_at.elapsed()))
     }
 
     /// Tells transfers whether to request a new snapshot.
@@ -156,6 +160,13 @@ impl Snapshots {
     /// Makes a snapshot due, unless the last one includes every applied entry.
     pub(crate) fn begin_soon(&mut self) {
         self.schedule.is_wanted = self.is_behind();
+    }
+
+    /// Makes a snapshot due if the last one may keep files alive that the state machine has dropped, or is a copy that is not needed.
+    pub(crate) fn replace_soon(&mut self) {
+        let takes_local = self.method != Method::Copy;
+        self.schedule.is_outdated =
+            self.store.newest().is_some_and(|it| it.holds_state() && (takes_local || it.metadata.is_directory));
     }
 
     pub(crate) fn last_size(&self) -> u64 {
@@ -172,6 +183,7 @@ impl Snapshots {
         schedule.last_age = Duration::ZERO;
         schedule.not_before = None;
         schedule.is_wanted = false;
+        schedule.is_outdated = false;
         self.meter.forget_covered(self.is_behind());
     }
 

@@ -2,6 +2,8 @@
 //!
 //! The leader rejects a write before it enters the log, so members of any version can follow.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use d_engine_api::{ClientError, FailureKind, Result};
 use d_engine_core::command::{KvDelete, KvOp};
@@ -10,9 +12,10 @@ use d_engine_core::{KvCommand, KvRequest, StoreLimits};
 use super::history_reservation::{Reservation, has_op};
 use super::quota::adds_data;
 use super::store_limits::check_fits;
-use crate::apply::machine::built_in_behind_wrappers;
+use crate::apply::machine::{built_in_behind_wrappers, described_as_adding};
 use crate::apply::read_pool::job;
 use crate::node_core::NodeCore;
+use crate::space::intake::Classifier;
 use crate::space::level::Level;
 
 /// The bytes that deletions may copy into the history during one shortage, so that many small ones need no compaction in between.
@@ -50,10 +53,13 @@ impl NodeCore {
             || check_fits(command, self.is_known_to_speak_key_value(), StoreLimits::LOWEST).is_ok()
     }
 
-    /// Rejects a key-value command that needs room if this node is the leader, and it or its quorum is short of space.
+    /// Rejects a command that needs room if this node is the leader, and it or its quorum is short of space.
     async fn check_space(&self, command: &Bytes) -> Result<()> {
-        if !self.view.space.is_short() || self.view.leader() != Some(self.id()) || !self.is_known_to_speak_key_value() {
+        if !self.view.space.is_short() || self.view.leader() != Some(self.id()) {
             return Ok(());
+        }
+        if !self.is_known_to_speak_key_value() {
+            return self.check_space_for_custom(command);
         }
         let Ok(request) = KvRequest::decode_bytes(command.clone()) else { return Ok(()) };
         let advice = if adds_data(&request) {
@@ -76,20 +82,42 @@ impl NodeCore {
         } else {
             return Ok(());
         };
+        Err(self.disk_is_full(&advice))
+    }
+
+    fn check_space_for_custom(&self, command: &Bytes) -> Result<()> {
+        let advice = match self.call_machine(|machine| described_as_adding(machine, command))? {
+            Some(false) => return Ok(()),
+            None if self.view.space.admit_undescribed(command.len()) => return Ok(()),
+            Some(true) => {
+                "Reads and commands that add no data are still served, and writes will resume automatically once there is room. \
+                 Delete data, or enlarge the volume"
+            }
+            None => {
+                "The state machine does not say whether this command adds data (describe_command), and the margin is nearly used \
+                 up. Enlarge the volume or delete other files from it; writes will then resume automatically"
+            }
+        };
+        Err(self.disk_is_full(advice))
+    }
+
+    fn disk_is_full(&self, advice: &str) -> ClientError {
         let nodes: Vec<_> = self.view.space.short_nodes(self.id()).iter().map(|node| format!("node {node}")).collect();
-        Err(ClientError::unavailable(format!(
+        ClientError::unavailable(format!(
             "the disk is full ({} for more data on {}), so the write had no effect. {advice}",
             FailureKind::NO_SPACE_LEFT,
             nodes.join(" and ")
-        )))
+        ))
     }
 
-    /// Returns a function that recognises the commands that add data. Those of a custom state machine never count.
-    pub(crate) fn data_classifier(&self) -> fn(&Bytes) -> bool {
-        if !self.is_known_to_speak_key_value() {
-            return |_| false;
-        }
-        |command| KvRequest::decode_bytes(command.clone()).is_ok_and(|request| adds_data(&request))
+    /// Returns a function that recognises the commands that add data.
+    pub(crate) fn data_classifier(&self) -> Classifier {
+        let machine = Arc::clone(&self.machine);
+        let speaks_key_value = Arc::clone(&self.speaks_key_value);
+        Arc::new(move |command| match speaks_key_value.get() {
+            Some(true) => Some(KvRequest::decode_bytes(command.clone()).is_ok_and(|request| adds_data(&request))),
+            _ => machine.ask(|machine| described_as_adding(machine, command))?,
+        })
     }
 
     /// Whether the log keeps growing into the last free space. Once that is gone, not even a range delete can be appended.
@@ -123,8 +151,9 @@ impl NodeCore {
     pub(crate) fn space_shortage(&self) -> Option<String> {
         (self.view.space.room().level == Level::Short).then(|| {
             format!(
-                "{} for more data, because the disk is nearly full; free space, enlarge the volume or delete keys",
-                FailureKind::NO_SPACE_LEFT
+                "{} for more data, because the disk is nearly full; free space, enlarge the volume or delete {}",
+                FailureKind::NO_SPACE_LEFT,
+                if self.is_known_to_speak_key_value() { "keys" } else { "data" }
             )
         })
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use d_engine_api::FailureKind;
 use d_engine_core::directory::OpenDirectory;
 
-use crate::apply::machine::is_data_on_disk;
+use crate::apply::machine::needs_wide_margins;
 use crate::node_core::NodeCore;
 use crate::node_core::tasks::{Rounds, running};
 use crate::space::gauge::Gauge;
@@ -52,7 +52,7 @@ pub(super) fn watch(node: &Arc<NodeCore>, dir: OpenDirectory) -> impl Future<Out
 
 impl NodeCore {
     fn gauge(&self, dir: OpenDirectory) -> Gauge {
-        Gauge::new(dir, self.call_machine(is_data_on_disk).unwrap_or(false), self.view.space.room())
+        Gauge::new(dir, self.call_machine(needs_wide_margins).unwrap_or(false), self.view.space.room())
     }
 
     /// Publishes a measurement, and logs the start and the end of a shortage.

@@ -2,7 +2,7 @@
 //! it with a local one afterwards.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use d_engine_core::snapshot::local::{Sizes, measure};
@@ -28,6 +28,8 @@ pub(super) struct Demand {
     is_state_damaged: AtomicBool,
     unfinished_transfers: Arc<()>,
     keeps_no_copy: AtomicBool,
+    /// The last applied index when a custom state was last seen to shrink.
+    shrunk_at: AtomicU64,
 }
 
 impl SnapshotStore {
@@ -52,6 +54,15 @@ impl SnapshotStore {
     /// Until the guard is dropped, a portable snapshot is kept longer, because a peer has refused it or lacks a part of it.
     pub(crate) fn expect_resumption(&self) -> Arc<()> {
         Arc::clone(&self.demand.unfinished_transfers)
+    }
+
+    pub(crate) fn note_shrunk_state(&self, index: u64) {
+        self.demand.shrunk_at.store(index, Ordering::Relaxed);
+    }
+
+    /// Whether a new snapshot may be much smaller than one that was taken at `index`.
+    pub(crate) fn has_shrunk_since(&self, index: u64) -> bool {
+        index <= self.demand.shrunk_at.load(Ordering::Relaxed)
     }
 
     /// Declares that portable snapshots are built only on demand, so that none is kept as a spare.

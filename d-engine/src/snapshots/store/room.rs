@@ -67,6 +67,11 @@ impl SnapshotStore {
         }
     }
 
+    /// Lets a build that has run out of space try again, because a custom state has shrunk by an unknown amount.
+    pub(crate) fn note_deletions(&self) {
+        lock(&self.budgets.build).note_deletions();
+    }
+
     /// Returns `NoSpace` if `job` does not fit, even without the spare snapshot.
     pub(crate) fn make_room(&self, job: &Job) -> Result<()> {
         let doing = match job {

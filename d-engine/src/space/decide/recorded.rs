@@ -39,6 +39,7 @@ fn change(facts: &mut Facts<'_>, word: &str) {
         "history" => facts.history_bytes = value * MIB,
         "files" => facts.allocated_log_bytes = value * MIB,
         "refused" => facts.has_refused_snapshot = true,
+        "reclaiming" => facts.awaits_reclaim = true,
         _ => panic!("unknown fact: {word}"),
     }
 }

@@ -89,7 +89,10 @@ impl Retention {
             false => 0,
         };
         let threshold = node.config.snapshot.bytes.max(snapshot.metadata.size).max(data_bytes);
-        let limit = threshold.saturating_mul(THRESHOLDS).max(LIMIT_BYTES_MIN).min(spared);
+        // Nodes with equal disks become short together. A follower that has deferred the last entries has no room for a second copy
+        // of the state, so those entries may use a part of the headroom.
+        let for_deferred = if node.snapshots.keeps_no_copy() { room.headroom / 2 } else { 0 };
+        let limit = threshold.saturating_mul(THRESHOLDS).max(LIMIT_BYTES_MIN).min(spared.max(for_deferred));
         hold_beyond(self.excess(covered, limit));
         let needs: Vec<u64> = needs.iter().map(|need| need.after).collect();
         let held = node.view.holds.review(node.id());

@@ -25,8 +25,9 @@ pub(crate) async fn watch(rounds: Rounds) {
         let voters =
             status.peers.iter().filter(|peer| status.membership.is_voter(peer.node) && responds(peer.silent_for));
         let failure_of = |voter: NodeId| node.members.with(voter, |known| known.recent().map(|it| it.failure_kind));
-        let (mut short, mut others): (Vec<_>, _) =
-            voters.map(|peer| peer.node).partition(|voter| failure_of(*voter) == Some(Some(FailureKind::DiskFull)));
+        let is_short = |member: NodeId| failure_of(member) == Some(Some(FailureKind::DiskFull));
+        node.view.space.set_has_short_follower(status.peers.iter().any(|peer| is_short(peer.node)));
+        let (mut short, mut others): (Vec<_>, _) = voters.map(|peer| peer.node).partition(|voter| is_short(*voter));
         others.retain(|voter| status.peers.iter().any(|peer| peer.node == *voter && node.is_active(peer)));
         short.retain(|_| !has_quorum(&status.membership, |voter| voter == status.node || others.contains(&voter)));
         node.view.space.set_needed_voters(short);

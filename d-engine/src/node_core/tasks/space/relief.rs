@@ -73,6 +73,7 @@ async fn gather<'a>(node: &NodeCore, dir: &OpenDirectory, log: &'a LogSizes, mem
     }
     facts.applied = node.applied();
     facts.has_refused_snapshot = node.refused_snapshot().is_some();
+    facts.awaits_reclaim = node.view.space.awaits_reclaim();
     if memory.awaits_first_attempt(&facts) {
         facts.allocated_log_bytes = allocated_log_bytes(dir).await;
     }
