@@ -21,6 +21,9 @@ pub(crate) const CLIENTS: &str = "clients";
 const META: &str = "default";
 pub(crate) const FAMILIES: [&str; 4] = [META, DOCUMENTS, TAGS, CLIENTS];
 
+/// The most that a compaction reads, unless level 0 has a backlog. It needs up to this much free space before it removes its input.
+pub(crate) const COMPACTION_BYTES_MAX: u64 = 48 << 20;
+
 const PROGRESS: &str = "progress";
 const FORMAT_VERSION: u64 = 1;
 
@@ -69,13 +72,15 @@ impl Database {
     /// Writes the progress atomically with the data. The Raft log takes the place of RocksDB's write-ahead log.
     pub(crate) fn write(&self, mut batch: WriteBatch, Progress { applied, documents }: Progress) -> Result<()> {
         batch.put(PROGRESS, [FORMAT_VERSION, applied.term, applied.index, documents].map(u64::to_le_bytes).concat());
-        self.db.write_without_wal(batch).map_err(translate)
+        self.db.write_without_wal(batch).map_err(translate_refusal)
     }
 
     pub(crate) fn flush(&self) -> Result<()> {
         // A flush can hang a database that is recovering from a full disk, whereas a write returns the error.
-        self.db.write_without_wal(WriteBatch::default()).map_err(translate)?;
-        self.db.flush_cfs_opt(&FAMILIES.map(|name| self.family(name)), &FlushOptions::default()).map_err(translate)
+        self.db.write_without_wal(WriteBatch::default()).map_err(translate_refusal)?;
+        self.db
+            .flush_cfs_opt(&FAMILIES.map(|name| self.family(name)), &FlushOptions::default())
+            .map_err(translate_refusal)
     }
 
     /// Creates `dir`, with hard links to the table files and copies of the small ones.
@@ -115,6 +120,7 @@ fn options() -> Options {
     // With the defaults, one compaction rewrites all of a database below 256 MiB, which doubles its size meanwhile.
     options.set_max_bytes_for_level_base(32 << 20);
     options.set_target_file_size_base(16 << 20);
+    options.set_max_compaction_bytes(COMPACTION_BYTES_MAX);
     options.set_compression_type(DBCompressionType::Lz4);
     // Spreads the writeback of a table file, so that the log's fsyncs do not wait for all of it.
     options.set_bytes_per_sync(1 << 20);
@@ -130,6 +136,15 @@ fn options() -> Options {
     table.set_bloom_filter(10.0, false);
     options.set_block_based_table_factory(&table);
     options
+}
+
+/// Lets the node retry a write or a flush on a full disk. RocksDB then keeps its memtables, refuses further writes before it changes
+/// anything, and resumes once there is room.
+fn translate_refusal(error: rocksdb::Error) -> Error {
+    match translate(error) {
+        Error::Io { doing, source } if source.kind() == ErrorKind::StorageFull => Error::NoSpace { doing },
+        other => other,
+    }
 }
 
 /// Only damage may become `Corrupt`, because a repair then sets the database aside. RocksDB reports system errors only as text.

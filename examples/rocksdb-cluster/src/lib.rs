@@ -3,6 +3,7 @@
 pub mod command;
 mod database;
 mod generations;
+mod reclaim;
 mod replica;
 mod transaction;
 mod view;
@@ -143,6 +144,10 @@ impl StateMachine for Documents {
     fn scrub(&self, scrubber: &mut dyn Scrubber) -> Result<()> {
         // RocksDB verifies the checksum of each block that it reads.
         self.view().for_each_pair(|_, key, value| scrubber.pace(key.len() + value.len()))
+    }
+
+    fn reclaim_space(&self, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
+        self.current().0.reclaim_space(is_cancelled)
     }
 
     fn len(&self) -> usize {

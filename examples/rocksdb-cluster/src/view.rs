@@ -9,6 +9,8 @@ use rocksdb::{IteratorMode, ReadOptions, Snapshot};
 use crate::database::{DOCUMENTS, Database, FAMILIES, Progress, TAGS, tag_key, translate};
 
 const FOUND_MAX: usize = 10_000;
+/// An iterator keeps the files alive that compactions replace, so a long scan takes a new one after this many bytes.
+const ITERATOR_BYTES_MAX: usize = 1 << 20;
 
 /// The state after one entry. Later writes and installed snapshots do not affect it. Its methods may block.
 pub struct View {
@@ -62,11 +64,21 @@ impl View {
     /// Passes each column family's name, keys and values to `visit`, in order.
     pub(crate) fn for_each_pair(&self, mut visit: impl FnMut(&str, &[u8], &[u8]) -> Result<()>) -> Result<()> {
         for family in FAMILIES {
-            let mut options = ReadOptions::default();
-            options.fill_cache(false);
-            for pair in self.pairs(family, options) {
-                let (key, value) = pair?;
-                visit(family, &key, &value)?;
+            let mut next = Some(Vec::new());
+            while let Some(start) = next.take() {
+                let mut options = ReadOptions::default();
+                options.fill_cache(false);
+                options.set_iterate_lower_bound(start);
+                let mut bytes = 0;
+                for pair in self.pairs(family, options) {
+                    let (key, value) = pair?;
+                    visit(family, &key, &value)?;
+                    bytes += key.len() + value.len();
+                    if bytes >= ITERATOR_BYTES_MAX {
+                        next = Some([&key[..], b"\0"].concat());
+                        break;
+                    }
+                }
             }
         }
         Ok(())

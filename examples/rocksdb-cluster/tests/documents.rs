@@ -79,3 +79,43 @@ async fn a_snapshot_shares_its_tables_with_both_databases() {
     assert_eq!(tables.map(|table| table.metadata().unwrap().nlink()).min(), Some(3));
     assert!(!dir.path().join("target/1").exists(), "the old generation is removed");
 }
+
+#[tokio::test]
+async fn reclaiming_drops_the_deleted_documents_from_the_tables() {
+    let dir = tempfile::tempdir().unwrap();
+    let documents = Documents::open(dir.path()).unwrap();
+    let table_bytes = || {
+        let files = dir.path().join("1").read_dir().unwrap().map(|file| file.unwrap().path());
+        let tables = files.filter(|file| file.extension() == Some("sst".as_ref()));
+        tables.filter_map(|table| table.metadata().ok()).map(|table| table.len()).sum::<u64>()
+    };
+    let mut random = fastrand::Rng::with_seed(1);
+    let text: String = std::iter::repeat_with(|| random.alphanumeric()).take(16 << 10).collect();
+    let ids = Vec::from_iter((0..64).map(|id| id.to_string()));
+    let document = format!(r#"{{"tags": ["red"], "text": "{text}"}}"#);
+    apply(&documents, &Vec::from_iter(ids.iter().map(|id| header(id, 1, id).put(&document)))).await;
+    documents.flush().unwrap();
+    let full = table_bytes();
+    apply(&documents, &Vec::from_iter(ids.iter().step_by(2).map(|id| header(id, 2, id).delete()))).await;
+
+    documents.reclaim_space(&|| true).unwrap();
+    assert!(table_bytes() >= full, "it was cancelled");
+    documents.reclaim_space(&|| false).unwrap();
+    assert!(table_bytes() < full / 10 * 6, "{} of {full} bytes", table_bytes());
+    assert_eq!(documents.view().find("red", "", 100).unwrap().len(), 32);
+}
+
+#[tokio::test]
+async fn a_long_scan_reads_every_pair_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let documents = Documents::open(dir.path()).unwrap();
+    let document = format!(r#"{{"text": "{}"}}"#, "x".repeat(600 << 10));
+    apply(&documents, &["a", "ab", "b", "c", "d"].map(|id| header(id, 1, id).put(&document))).await;
+    let mut large = 0;
+    let mut count = |bytes: usize| {
+        large += usize::from(bytes > document.len());
+        Ok(())
+    };
+    documents.begin_digest().unwrap().unwrap().digest(&mut count).unwrap();
+    assert_eq!(large, 5);
+}
