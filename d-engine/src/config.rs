@@ -333,8 +333,18 @@ impl NodeConfig {
         self.node.advertise.clone().or_else(|| self.node.listen.clone()).unwrap_or_default()
     }
 
-    /// The largest command that may be proposed: a compare-and-swap with two of the largest values.
+    /// The largest command that a caller may propose.
     pub(crate) fn max_command_bytes(&self) -> usize {
+        self.limits.max_command_bytes.unwrap_or_else(|| self.default_command_bytes())
+    }
+
+    /// The largest command that this node appends. A lower limit for callers must not block the state machine's own commands.
+    fn max_appended_bytes(&self) -> usize {
+        self.max_command_bytes().max(self.default_command_bytes())
+    }
+
+    /// The size of a compare-and-swap with two of the largest values.
+    fn default_command_bytes(&self) -> usize {
         const FRAME: usize = 64;
         self.limits.max_value_bytes.saturating_mul(2).saturating_add(MAX_KEY_LEN + FRAME)
     }
@@ -381,7 +391,7 @@ impl NodeConfig {
         // Each read becomes one frame, which needs contiguous memory. A small node has a small window, and may have no such block free.
         config.cold_read_bytes = config.cold_read_bytes.min(raft.max_inflight_bytes / 4);
         config.max_unapplied_bytes = raft.max_unapplied_bytes;
-        config.max_command_bytes = self.max_command_bytes();
+        config.max_command_bytes = self.max_appended_bytes();
         config.max_pending_reads = self.limits.max_inflight_proposals;
         config.tail_bytes = self.storage.tail_bytes;
         config.max_entries_behind_snapshot = self.snapshot.max_entries_behind;

@@ -73,7 +73,7 @@ impl NodeConfig {
             ("raft.max_unapplied_bytes", self.raft.max_unapplied_bytes),
             ("limits.max_inflight_bytes", self.limits.max_inflight_bytes),
         ];
-        self.check_fit("command", self.max_command_bytes(), limits, &mut problems);
+        self.check_fit("command", self.max_appended_bytes(), limits, &mut problems);
         if self.is_networked() {
             self.check_wire(&mut problems);
         }
@@ -82,7 +82,7 @@ impl NodeConfig {
 
     /// What the wire cannot carry must not get into the log of a node that has peers or clients elsewhere.
     fn check_wire(&self, problems: &mut Vec<(String, String)>) {
-        let (command, limits) = (self.max_command_bytes(), &self.limits);
+        let (command, limits) = (self.max_appended_bytes(), &self.limits);
         let value = limits.max_value_bytes;
         if command > COMMAND_LEN_MAX {
             let why = format!(
@@ -115,7 +115,10 @@ impl NodeConfig {
 
     /// Refuses the limits that the largest command or request would exceed.
     fn check_fit(&self, what: &str, max: usize, limits: [(&str, usize); 2], problems: &mut Vec<(String, String)>) {
-        let size = format!("{max} bytes when limits.max_value_bytes is {}", self.limits.max_value_bytes);
+        let size = match self.limits.max_command_bytes.filter(|bytes| *bytes > self.default_command_bytes()) {
+            Some(bytes) => format!("{max} bytes when limits.max_command_bytes is {bytes}"),
+            None => format!("{max} bytes when limits.max_value_bytes is {}", self.limits.max_value_bytes),
+        };
         for (key, bytes) in limits.into_iter().filter(|(_, bytes)| *bytes < max) {
             problems.push((key.into(), format!("must be at least the maximum {what} size ({size}), found {bytes}")));
         }
@@ -324,6 +327,19 @@ mod tests {
         config.limits.max_value_bytes = 4 << 20;
         config.raft.max_message_bytes -= 1;
         config.listen("127.0.0.1:9081").check().unwrap();
+    }
+
+    #[test]
+    fn the_size_of_a_command_is_bounded_and_must_fit_the_other_limits() {
+        let mut config = NodeConfig::for_dir("x").listen("127.0.0.1:9081");
+        assert_eq!(config.max_command_bytes(), (2 << 20) + (64 << 10) + 64);
+        for (bytes, is_valid) in [(16, false), (64 << 10, true), ((16 << 20) + 1, false), (16 << 20, true)] {
+            config.limits.max_command_bytes = Some(bytes);
+            assert_eq!(config.check().is_ok(), is_valid, "{bytes}");
+        }
+        config.limits.max_request_bytes = 16 << 20;
+        let text = config.check().unwrap_err().to_string();
+        assert!(text.contains("17825792 bytes when limits.max_command_bytes is 16777216"), "{text}");
     }
 
     #[test]

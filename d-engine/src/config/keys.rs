@@ -10,7 +10,7 @@
 
 use std::path::PathBuf;
 
-use d_engine_api::ServerLimits;
+use d_engine_api::{COMMAND_LEN_MAX, ServerLimits};
 use d_engine_raft::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +21,9 @@ use super::{Compression, Engine, StorageOptions, TlsMode};
 
 /// The default of `raft.clock_drift_ppm`.
 pub(super) const CLOCK_DRIFT_PPM: u32 = 100_000;
+
+/// The keys that determine the size of the largest command.
+const COMMAND_SIZE: &[&str] = &["limits.max_value_bytes", "limits.max_command_bytes"];
 
 sections! {
     /// The node's ID, data directory and addresses.
@@ -127,7 +130,7 @@ sections! {
         /// Reduce it on slow links, where large messages delay heartbeats.
         max_message_bytes: usize = 1 << 20, BYTES.from(1);
         /// Maximum total size of the entries waiting to be applied; further writes are rejected as busy.
-        max_unapplied_bytes: usize = 64 << 20, BYTES.with(&["limits.max_value_bytes"]);
+        max_unapplied_bytes: usize = 64 << 20, BYTES.with(COMMAND_SIZE);
     }
 
     /// Limits on data, requests and connections.
@@ -136,6 +139,10 @@ sections! {
     limits: LimitsSection {
         /// Maximum size of a value.
         max_value_bytes: usize = 1 << 20, BYTES.from(1);
+        /// Maximum size of a command, such as a transaction or a command of a custom state machine.
+        ///
+        /// Defaults to twice `limits.max_value_bytes`, plus 64 KiB. Use the same value on all members.
+        max_command_bytes: Option<usize> = None, BYTES.from(64 << 10).to(COMMAND_LEN_MAX as u64).like("8MiB");
         /// Maximum number of comparisons in a transaction, and of operations in each of its branches.
         ///
         /// Use the same value on all members. A transaction with more than 128 requires feature level 3 on every member.
@@ -155,7 +162,7 @@ sections! {
         /// A request is in flight from its arrival until its response is sent, including any time spent waiting for a leader.
         max_inflight_proposals: usize = 1 << 16, PLAIN.from(1);
         /// Maximum total size of the commands and queries in flight; further requests are rejected as busy.
-        max_inflight_bytes: usize = 256 << 20, BYTES.with(&["limits.max_value_bytes"]);
+        max_inflight_bytes: usize = 256 << 20, BYTES.with(COMMAND_SIZE);
         /// Maximum number of queued messages from peers; further messages are dropped, which Raft tolerates.
         max_waiting_messages: usize = 1 << 14, PLAIN.from(1);
         /// Timeout for each request.
@@ -177,9 +184,9 @@ sections! {
         /// Maximum size of the headers of one request.
         max_header_bytes: u32 = ServerLimits::default().header_bytes, BYTES;
         /// Maximum size of one request, or of one batch of pipelined requests.
-        max_request_bytes: usize = ServerLimits::default().request_bytes, BYTES.with(&["limits.max_value_bytes"]);
+        max_request_bytes: usize = ServerLimits::default().request_bytes, BYTES.with(COMMAND_SIZE);
         /// Maximum total size of partially received requests; above this limit, the oldest one is rejected.
-        max_partial_bytes: usize = ServerLimits::default().partial_bytes, BYTES.with(&["limits.max_value_bytes"]);
+        max_partial_bytes: usize = ServerLimits::default().partial_bytes, BYTES.with(COMMAND_SIZE);
         /// Maximum total size of the responses that clients have not read yet.
         ///
         /// Above this limit, the connection with the most unread data is closed.

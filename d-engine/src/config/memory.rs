@@ -33,7 +33,7 @@ impl NodeConfig {
         let Some(memory) = memory else { return };
         let share = |part: usize| usize::try_from(memory).unwrap_or(usize::MAX) / part;
         // Room for the largest command in a full batch of requests, so that the configuration stays valid.
-        let requests = share(32).max(self.max_command_bytes().saturating_add(2 << 20));
+        let requests = share(32).max(self.max_appended_bytes().saturating_add(2 << 20));
         let entries = share(64).max(2 << 20);
         let (Self { raft, limits, storage, .. }, default) = (self, Self::default());
         fit(&mut raft.max_inflight_bytes, default.raft.max_inflight_bytes, entries);
@@ -94,6 +94,13 @@ mod tests {
     fn a_small_node_sends_old_entries_in_small_messages() {
         let bytes = |mib: u64| fitted(NodeConfig::for_dir("x"), mib << 20).raft_config().cold_read_bytes;
         assert_eq!([256, 512, 1024, 8192].map(bytes), [1 << 20, 2 << 20, 4 << 20, 4 << 20]);
+    }
+
+    #[test]
+    fn a_small_node_keeps_room_for_the_largest_command() {
+        let mut config = NodeConfig::for_dir("x").listen("127.0.0.1:9081");
+        config.limits.max_command_bytes = Some(16 << 20);
+        fitted(config, 64 << 20).check().unwrap();
     }
 
     #[test]

@@ -4,12 +4,13 @@ use super::NodeConfig;
 use super::key::key;
 
 /// Limits that follow each node's memory differ on purpose, and the smallest quota applies whichever node leads.
-const SHARED: [&str; 14] = [
+const SHARED: [&str; 15] = [
     "raft.election_timeout_min_ms",
     "raft.heartbeat_interval_ms",
     "raft.clock_drift_ppm",
     "raft.lease_reads",
     "limits.max_value_bytes",
+    "limits.max_command_bytes",
     "limits.max_txn_ops",
     "limits.max_history_bytes",
     "limits.app_command_timeout_ms",

@@ -29,6 +29,7 @@ mod fresh_snapshots;
 mod full_disks;
 mod history_layout;
 mod identity;
+mod large_commands;
 mod large_states;
 mod last_applied;
 mod leader_priority;
