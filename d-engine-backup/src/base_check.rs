@@ -39,7 +39,7 @@ impl Member<'_> {
                 Some(check)
             }
             // A dispute lasts until another check settles it.
-            _ => check.as_ref().ok().or(own.check.as_ref()).filter(|check| check.verdict == CheckVerdict::NoMajority),
+            _ => check.as_ref().ok().or(own.check.as_ref()).filter(|check| check.verdict.is_dispute()),
         };
         if let Some(check) = objection {
             // Every attempt has all replicas hash their state.

@@ -189,6 +189,16 @@ mod tests {
     }
 
     #[test]
+    fn a_needed_version_follows_the_fields_of_version_1() {
+        for is_directory in [false, true] {
+            let needing = SnapshotMetadata { is_directory, needed_version: Some(7), ..metadata() };
+            let bytes = needing.encode();
+            assert_eq!(bytes[4..], [&[3], &metadata().encode()[5..], &[is_directory.into(), 7, 0, 0, 0]].concat());
+            assert_eq!(SnapshotMetadata::decode(&bytes).unwrap(), needing);
+        }
+    }
+
+    #[test]
     fn a_verified_checksum_is_neither_stored_nor_compared() {
         let verified = SnapshotMetadata { is_checksum_verified: true, ..metadata() };
         assert!(!SnapshotMetadata::decode(&verified.encode()).unwrap().is_checksum_verified);

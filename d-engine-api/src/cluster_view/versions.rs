@@ -26,3 +26,25 @@ impl ClusterView {
         Some(ClusterNote::new("state machine", level, &[], text))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::led;
+    use super::*;
+
+    #[test]
+    fn each_member_is_listed_and_one_that_reports_no_version_counts_as_version_1() {
+        let note = |name: &str, versions: [Option<u32>; 3]| {
+            let mut answers = led();
+            for (answer, version) in answers.iter_mut().zip(versions) {
+                let report = answer.report.as_mut().unwrap();
+                (report.names.state_machine, report.machine_version) = (name.to_owned(), version);
+                report.status.incarnation = report.status.incarnation.max(1);
+            }
+            ClusterView::of(&answers).version_note().map(|note| note.text)
+        };
+        assert_eq!(note(KEY_VALUE_MACHINE, [Some(1), Some(1), None]), None);
+        let text = "bank, version 1 on nodes 1 and 3, version 2 on node 2; the data needs version 1";
+        assert_eq!(note("bank", [Some(1), Some(2), None]).unwrap(), text);
+    }
+}

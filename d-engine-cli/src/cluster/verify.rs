@@ -43,6 +43,9 @@ pub(crate) async fn verify(Verify { json, client }: Verify) -> Result<(), Failur
         CheckVerdict::Equal => return Ok(()),
         CheckVerdict::Incomplete => "no difference was found, but not every replica was checked",
         CheckVerdict::Diverged => "the replicas are not equal; each replica that differs from the majority stops",
+        CheckVerdict::VersionsDiffer => {
+            "the replicas are not equal, and none is stopped; keep a copy of every data directory"
+        }
         _ => "the replicas are not equal, and none is stopped; check that the state machine is deterministic",
     };
     Err(Failure::new(why).next("d-engine doctor"))

@@ -52,6 +52,11 @@ fn absent(node: &NodeView, evidence: &Evidence) -> Option<Finding> {
                 .advice("do not replace this member before you have saved its data, and chosen which side to keep:")
                 .next(after_wrong_directory(report)?)
         }
+        Ok(report) if report.failure_kind == Some(FailureKind::NeedsUpgrade) => {
+            Finding::problem(MEMBERS, format!("{name} has stopped: {why}"))
+                .expected("every member can apply every command in the log")
+                .advice("upgrade the program, and start it on the same data directory")
+        }
         Ok(report) if after_wrong_directory(report).is_some() => {
             Finding::problem(MEMBERS, format!("{name} has stopped: {why}"))
                 .expected("every member runs on its own data directory")

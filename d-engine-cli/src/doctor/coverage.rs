@@ -24,6 +24,7 @@ fn covers(check: &str, member: &NodeView, evidence: &Evidence) -> bool {
     match check {
         // These are about the cluster as a whole, or list what has happened.
         "members" | "quorum" | "quota" | "consistency" | "backup" | "application" | "repair" | "priority" => true,
+        "state machine" => member.report.is_ok(),
         "replication" => member.takes_part,
         "scrub" => member.counts && member.report.as_ref().is_ok_and(|report| report.scrub.is_some()),
         "versions" | "settings" | "certificates" | "access" => examined.is_some(),

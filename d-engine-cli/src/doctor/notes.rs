@@ -28,6 +28,10 @@ fn with_advice(finding: Finding, view: &ClusterView) -> Finding {
                     "no replica is repaired, because the correct state is unknown. Stop writing and keep a copy of \
                      every data directory; see docs/self-repair.md. To check again:"
                 }
+                Some(CheckVerdict::VersionsDiffer) => {
+                    "no replica is repaired, because a majority is no evidence between versions. Stop writing and keep a \
+                     copy of every data directory; see docs/self-repair.md. To check again:"
+                }
                 Some(CheckVerdict::AnswersDiffer) => {
                     "make the state machine deterministic: it must not read a clock, use randomness or iterate over a \
                      hash map. To check again:"
@@ -51,6 +55,9 @@ fn with_advice(finding: Finding, view: &ClusterView) -> Finding {
             .expected("the application's commands, queries, timers and migrations finish")
             .advice("deploy a build that fixes the cause, then retry or cancel the parked timers, which this lists:")
             .next("d-engine app timers"),
+        "state machine" => finding
+            .expected("the same version on every member, except during an upgrade")
+            .advice("finish the upgrade; the commands of a new version are refused until every member runs it"),
         "priority" => finding.advice("set raft.leader_priority above 0 on the nodes that should lead"),
         "settings" => finding
             .expected("the same value on every member")

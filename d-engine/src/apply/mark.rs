@@ -124,12 +124,20 @@ mod tests {
     fn marks_of_version_1_stay_readable_and_others_are_errors() {
         let mut report = CheckReport::default();
         (report.index, report.at_ms, report.verdict, report.differing) = (5, 6, CheckVerdict::Diverged, vec![3]);
-        let verdict = Mark::Verdict { report, majority: Some(StateDigest { scheme: 1, sha256: [9; 32] }), version: 1 };
+        let majority = Some(StateDigest { scheme: 1, sha256: [9; 32] });
+        let verdict = |version| Mark::Verdict { report: report.clone(), majority, version };
         let [five, six, three] = [5, 6, 3].map(u64::to_le_bytes);
         let golden = [&[1, 2][..], &five, &six, &[2, 1, 0, 0, 0], &three, &[0; 4], &[1, 0, 0, 0], &[9; 32]].concat();
         let confirmed = Mark::Confirmed { index: 5, digest: StateDigest { scheme: 1, sha256: [9; 32] } };
         let golden_confirmed = [&[1, 3][..], &five, &[1, 0, 0, 0], &[9; 32]].concat();
-        for (mark, golden) in [(Mark::Check, &[1, 1][..]), (verdict, &golden), (confirmed, &golden_confirmed)] {
+        let golden_versioned = [&[1, 4, 2, 0, 0, 0], &golden[2..]].concat();
+        for (mark, golden) in [
+            (Mark::Check, &[1, 1][..]),
+            (verdict(1), &golden),
+            (verdict(2), &golden_versioned),
+            (confirmed, &golden_confirmed),
+            (Mark::Needs { version: 2 }, &[1, 5, 2, 0, 0, 0]),
+        ] {
             assert_eq!(mark.encode(), golden);
             assert_eq!(Mark::decode(golden).unwrap(), mark);
         }

@@ -170,3 +170,26 @@ pub(crate) fn too_old(own: u32, what: &str, needed: u32) -> Error {
         "{what} needs version {needed} of the state machine, but this program has version {own}; upgrade the program"
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_of_version_is_remembered_until_the_replicas_agree() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join(MACHINE_VERSION);
+        let open = |own| Versions::open(Some(&OpenDirectory::at(dir.path())), own, 1, true).unwrap();
+        assert!(!open(1).spans_versions() && !file.exists());
+        assert!(open(2).spans_versions() && open(1).spans_versions() && open(1).spans_versions());
+        open(3).note_agreement().unwrap();
+        assert!(!open(3).spans_versions());
+
+        open(4).raise(2).unwrap();
+        let golden = "d-engine machine version 1\nneeded 2\nrunning 4\nunchecked 1\n";
+        assert_eq!(std::fs::read_to_string(&file).unwrap(), golden);
+        assert_eq!(Stored::read(dir.path()).unwrap(), Stored { needed: 2, running: 4, spans_versions: true });
+        std::fs::write(&file, golden.replace('2', "?")).unwrap();
+        assert!(open(1).spans_versions());
+    }
+}

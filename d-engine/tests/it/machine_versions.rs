@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use d_engine::archive::{Archive, SaveOptions, save};
-use d_engine::cluster::{CheckVerdict, FailureKind};
+use d_engine::cluster::{CheckVerdict, FailureKind, Operation};
 use d_engine::file::FileStorageEngine;
 use d_engine::recovery::{NodeStores, Restore, SalvageOptions, Survivor, restore};
 use d_engine::state_machine::{ApplyResult, Entry, LogId, SnapshotChecksum, SnapshotMetadata};
@@ -207,6 +207,21 @@ async fn a_member_that_returns_with_an_old_version_stops_at_the_log_or_the_snaps
         mixed.run(3, 2).await.unwrap();
         mixed.assert_sum("201").await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_program_is_added_only_after_its_upgrade() {
+    let mixed = Mixed::start([2, 2, 2]).await;
+    mixed.node(1).propose("new").await.unwrap();
+    let upgrade = async {
+        until("node 4 runs", || mixed.cluster.node(4).is_ok()).await;
+        let add = Operation::AddLearner { node: 4, address: "node4:1".into(), promote: false };
+        assert_too_old(mixed.node(1).operate(add).await);
+        assert_eq!(mixed.node(1).status().members.len(), 3);
+        mixed.run(4, 2).await.unwrap();
+    };
+    tokio::join!(mixed.cluster.add(), upgrade).0.unwrap();
+    mixed.assert_sum("100").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
