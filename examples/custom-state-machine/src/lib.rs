@@ -6,7 +6,7 @@ mod command;
 
 use std::collections::BTreeMap;
 
-use d_engine::state_machine::{Bytes, Error, InMemoryState, Reader, StateDigest};
+use d_engine::state_machine::{Bytes, CommandInfo, Error, InMemoryState, Reader, StateDigest};
 
 pub use command::{Moved, Query, Transfer};
 
@@ -82,8 +82,9 @@ impl InMemoryState for Bank {
         Some(StateDigest::of(1, &self.save()))
     }
 
-    /// What is no transfer is refused before it gets into the log, where it would stop every replica.
-    fn check(command: &[u8]) -> Result<(), Error> {
-        Transfer::decode(command).map(drop)
+    /// Keeps a malformed transfer out of the log, where it would stop every replica. A later kind of transfer would need a higher
+    /// `MACHINE_VERSION`, and wait for every member to run it.
+    fn describe_command(command: &[u8]) -> Result<CommandInfo, Error> {
+        Transfer::decode(command).map(|_| CommandInfo::new().needing_version(1))
     }
 }

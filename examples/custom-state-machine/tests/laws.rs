@@ -25,8 +25,8 @@ d_engine_test_suite::state_machine_tests!(
 #[test]
 fn what_is_no_transfer_is_refused_before_it_is_proposed() {
     let bank = InMemory::new(Bank::default());
-    assert!(bank.check_command(&Transfer::new("a", "b", 1).encode()).is_ok());
+    assert!(bank.describe_command(&Transfer::new("a", "b", 1).encode()).is_ok());
     for wrong in [&b""[..], b"\x02later", b"\x01short"] {
-        assert!(bank.check_command(wrong).is_err());
+        assert!(bank.describe_command(wrong).is_err());
     }
 }

@@ -6,12 +6,14 @@ use serde::{Deserialize, Serialize};
 
 const NAME_BYTES_MAX: usize = 256;
 
-/// The first line of a command. A document follows it; without one, the command is a deletion.
+/// The newest version of the store. Version 2 adds [`Header::rename`].
+pub const VERSION: u32 = 2;
+
+/// The first line of a command. A document follows it; without one, the command is a deletion or a renaming.
 ///
-/// The response is `created`, `replaced`, `deleted` or `absent`. A retry changes nothing. It gets the same response, or `superseded` if
-/// the client has sent a later command.
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+/// The response is `created`, `replaced`, `deleted`, `renamed` or `absent`. A retry changes nothing. It gets the same response, or
+/// `superseded` if the client has sent a later command.
+#[derive(Serialize)]
 pub struct Header {
     /// The name of the caller, which sends one command at a time.
     pub client: String,
@@ -31,28 +33,75 @@ impl Header {
     pub fn delete(&self) -> Bytes {
         to_json(self).into()
     }
+
+    /// Encodes a command that gives the document the ID `to`, and replaces any document with that ID. It needs version 2.
+    pub fn rename(&self, to: &str) -> Bytes {
+        let Self { client, sequence, id } = self;
+        to_json(&serde_json::json!({ "client": client, "sequence": sequence, "id": id, "rename_to": to })).into()
+    }
 }
 
 /// A valid command.
 pub(crate) struct Write<'a> {
     pub(crate) header: Header,
-    pub(crate) document: Option<&'a [u8]>,
-    pub(crate) tags: Vec<String>,
+    pub(crate) change: Change<'a>,
+}
+
+pub(crate) enum Change<'a> {
+    Put { document: &'a [u8], tags: Vec<String> },
+    Delete,
+    Rename { to: String },
+}
+
+/// An unknown field is an error. If version 1 ignored `rename_to`, it would take a renaming for a deletion.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct FirstLine {
+    client: String,
+    sequence: u64,
+    id: String,
+    rename_to: Option<String>,
 }
 
 impl<'a> Write<'a> {
-    pub(crate) fn decode(command: &'a [u8]) -> Result<Self> {
+    /// Decodes a command as `version` of the store does.
+    pub(crate) fn decode(command: &'a [u8], version: u32) -> Result<Self> {
         let mut lines = command.splitn(2, |byte| *byte == b'\n');
-        let header: Header = from_json("header", lines.next().unwrap_or_default())?;
-        let document = lines.next();
-        let tags = document.map_or(Ok(Vec::new()), tags_of)?;
+        let FirstLine { client, sequence, id, rename_to } = from_json("header", lines.next().unwrap_or_default())?;
+        let change = match (lines.next(), rename_to) {
+            (Some(document), None) => Change::Put { document, tags: tags_of(document)? },
+            (None, None) => Change::Delete,
+            (None, Some(to)) => Change::Rename { to },
+            (Some(_), Some(_)) => return Err(Error::invalid("a renaming has no document")),
+        };
+        if change.version() > version {
+            return Err(Error::unsupported(format!(
+                "the command needs version {} of the document store, but this node runs version {version}; upgrade it",
+                change.version()
+            )));
+        }
+        let names = match &change {
+            Change::Put { tags, .. } => &tags[..],
+            Change::Delete => &[],
+            Change::Rename { to } => std::slice::from_ref(to),
+        };
         let is_valid = |name: &String| (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains('\0');
-        if !tags.iter().chain([&header.client, &header.id]).all(is_valid) {
+        if !names.iter().chain([&client, &id]).all(is_valid) {
             return Err(Error::invalid(format!(
                 "a client, ID or tag must be 1 to {NAME_BYTES_MAX} bytes, without NUL"
             )));
         }
-        Ok(Self { header, document, tags })
+        Ok(Self { header: Header { client, sequence, id }, change })
+    }
+}
+
+impl Change<'_> {
+    /// The version of the store that has introduced this change.
+    pub(crate) fn version(&self) -> u32 {
+        match self {
+            Self::Put { .. } | Self::Delete => 1,
+            Self::Rename { .. } => 2,
+        }
     }
 }
 

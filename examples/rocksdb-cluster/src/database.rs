@@ -26,6 +26,8 @@ pub(crate) const COMPACTION_BYTES_MAX: u64 = 48 << 20;
 
 const PROGRESS: &str = "progress";
 const FORMAT_VERSION: u64 = 1;
+/// The same layout, after the first renaming. A program built on d-engine 0.3.5 knows no versions, but refuses this format.
+const RENAMED_FORMAT_VERSION: u64 = 2;
 
 pub(crate) struct Database {
     pub(crate) db: DB,
@@ -38,6 +40,7 @@ pub(crate) struct Database {
 pub(crate) struct Progress {
     pub(crate) applied: LogId,
     pub(crate) documents: u64,
+    pub(crate) has_renamed: bool,
 }
 
 impl Database {
@@ -58,8 +61,9 @@ impl Database {
         let Some(stored) = self.get(META, PROGRESS)? else { return Ok(Progress::default()) };
         let mut reader = Reader::new(&stored, PROGRESS);
         match reader.u64()? {
-            FORMAT_VERSION => {
-                Ok(Progress { applied: LogId::new(reader.u64()?, reader.u64()?), documents: reader.u64()? })
+            format @ (FORMAT_VERSION | RENAMED_FORMAT_VERSION) => {
+                let (applied, documents) = (LogId::new(reader.u64()?, reader.u64()?), reader.u64()?);
+                Ok(Progress { applied, documents, has_renamed: format == RENAMED_FORMAT_VERSION })
             }
             version => Err(Error::unsupported(format!("version {version} of the document store"))),
         }
@@ -70,8 +74,10 @@ impl Database {
     }
 
     /// Writes the progress atomically with the data. The Raft log takes the place of RocksDB's write-ahead log.
-    pub(crate) fn write(&self, mut batch: WriteBatch, Progress { applied, documents }: Progress) -> Result<()> {
-        batch.put(PROGRESS, [FORMAT_VERSION, applied.term, applied.index, documents].map(u64::to_le_bytes).concat());
+    pub(crate) fn write(&self, mut batch: WriteBatch, progress: Progress) -> Result<()> {
+        let Progress { applied, documents, has_renamed } = progress;
+        let format = if has_renamed { RENAMED_FORMAT_VERSION } else { FORMAT_VERSION };
+        batch.put(PROGRESS, [format, applied.term, applied.index, documents].map(u64::to_le_bytes).concat());
         self.db.write_without_wal(batch).map_err(translate_refusal)
     }
 

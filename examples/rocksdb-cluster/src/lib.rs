@@ -17,7 +17,7 @@ use d_engine::state_machine::{
 };
 use d_engine::storage::Scrubber;
 
-use command::{Query, Write};
+use command::{Change, Query, VERSION, Write};
 use database::Progress;
 use generations::{Generation, Generations};
 pub use replica::Replica;
@@ -34,6 +34,7 @@ struct Shared {
     /// Locked during a write, so that a reader sees the data and the progress at the same entry.
     current: RwLock<Generation>,
     generations: Generations,
+    version: u32,
 }
 
 impl Documents {
@@ -42,8 +43,19 @@ impl Documents {
     /// # Errors
     /// If the store is in use or damaged, or cannot be written.
     pub fn open(dir: &Path) -> Result<Self> {
+        Self::open_version(dir, VERSION)
+    }
+
+    /// Like [`open`](Self::open), but knows only the commands of `version`, so that one build can rehearse an upgrade.
+    ///
+    /// # Errors
+    /// Also if there is no such version.
+    pub fn open_version(dir: &Path, version: u32) -> Result<Self> {
+        if !(1..=VERSION).contains(&version) {
+            return Err(Error::invalid(format!("the document store has the versions 1 to {VERSION}, not {version}")));
+        }
         let generations = Generations::lock(dir)?;
-        Ok(Self(Arc::new(Shared { current: RwLock::new(generations.open_latest()?), generations })))
+        Ok(Self(Arc::new(Shared { current: RwLock::new(generations.open_latest()?), generations, version })))
     }
 
     /// Returns this replica's current state, which may be behind the cluster's.
@@ -69,12 +81,13 @@ impl StateMachine for Documents {
         Some("documents")
     }
 
-    fn check_command(&self, command: &[u8]) -> Result<()> {
-        Write::decode(command).map(drop)
+    fn machine_version(&self) -> u32 {
+        self.0.version
     }
 
     fn describe_command(&self, command: &[u8]) -> Result<CommandInfo> {
-        Ok(CommandInfo::new().adding_data(Write::decode(command)?.document.is_some()))
+        let Write { change, .. } = Write::decode(command, self.0.version)?;
+        Ok(CommandInfo::new().adding_data(!matches!(change, Change::Delete)).needing_version(change.version()))
     }
 
     async fn apply(&self, chunk: Vec<Entry>) -> Result<Vec<ApplyResult>> {
@@ -85,7 +98,7 @@ impl StateMachine for Documents {
         let mut transaction = Transaction::new(&database, progress);
         let mut results = Vec::new();
         for entry in &chunk {
-            results.push(ApplyResult::new(entry.index, transaction.apply(entry)?));
+            results.push(ApplyResult::new(entry.index, transaction.apply(entry, self.0.version)?));
         }
         let (_, progress) = &mut *self.0.current.write().unwrap_or_else(PoisonError::into_inner);
         *progress = transaction.commit()?;

@@ -4,16 +4,25 @@
 
 mod demo;
 
+use std::path::Path;
 use std::process::ExitCode;
 
+use d_engine::state_machine::Error;
 use d_engine_rocksdb::RocksDb;
 use documents::Documents;
 
 fn main() -> ExitCode {
     if std::env::args_os().len() > 1 {
-        return d_engine_cli::Cli::new().node(|node| node.open_state_machine(Documents::open)).run();
+        return d_engine_cli::Cli::new().node(|node| node.open_state_machine(open)).run();
     }
     demos().inspect_err(|error| eprintln!("error: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+/// `DOCUMENTS_VERSION` selects an earlier version of the store.
+fn open(dir: &Path) -> Result<Documents, Error> {
+    let Some(version) = std::env::var_os("DOCUMENTS_VERSION") else { return Documents::open(dir) };
+    let number = version.to_str().and_then(|version| version.parse().ok());
+    Documents::open_version(dir, number.ok_or_else(|| Error::invalid("DOCUMENTS_VERSION must be a number"))?)
 }
 
 #[tokio::main]

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use d_engine::state_machine::{Bytes, Entry, Reader, Result};
+use d_engine::state_machine::{Bytes, Entry, Error, Reader, Result};
 use rocksdb::WriteBatch;
 
-use crate::command::{Write, tags_of};
+use crate::command::{Change, Write, tags_of};
 use crate::database::{CLIENTS, DOCUMENTS, Database, Progress, TAGS, tag_key};
 
 pub(crate) struct Transaction<'a> {
@@ -20,15 +20,15 @@ impl<'a> Transaction<'a> {
         Self { database, progress, changes: BTreeMap::new() }
     }
 
-    /// Executes a command unless it has been executed before, and returns its response.
-    pub(crate) fn apply(&mut self, entry: &Entry) -> Result<Bytes> {
+    /// Executes a command unless it has been executed before, and returns its response. `version` is that of the store.
+    pub(crate) fn apply(&mut self, entry: &Entry, version: u32) -> Result<Bytes> {
         if entry.index <= self.progress.applied.index {
             return Ok(Bytes::new());
         }
         self.progress.applied = entry.id();
-        // An error would stop every replica.
-        let Ok(write) = Write::decode(&entry.data) else { return Ok("invalid".into()) };
-        let header = &write.header;
+        // The leader has decoded the command, so it comes from a newer version. Skipping it would fork the state.
+        let Write { header, change } = Write::decode(&entry.data, version)
+            .map_err(|error| Error::unsupported(format!("cannot decode command {}: {error}", entry.id())))?;
         if let Some(last) = self.get(CLIENTS, &header.client)? {
             let mut last = Reader::new(&last, "a client's last command");
             match last.u64()? {
@@ -37,11 +37,23 @@ impl<'a> Transaction<'a> {
                 _ => {}
             }
         }
-        let document = write.document.map(|document| entry.data.slice_ref(document));
-        let response = self.replace(&header.id, document, &write.tags)?;
+        let response = match change {
+            Change::Put { document, tags } => self.replace(&header.id, Some(entry.data.slice_ref(document)), &tags)?,
+            Change::Delete => self.replace(&header.id, None, &[])?,
+            Change::Rename { to } => self.rename(&header.id, &to)?,
+        };
         let last = [&header.sequence.to_le_bytes(), response.as_bytes()].concat();
         self.set(CLIENTS, &header.client, Some(last.into()));
         Ok(response.into())
+    }
+
+    fn rename(&mut self, from: &str, to: &str) -> Result<&'static str> {
+        self.progress.has_renamed = true;
+        let Some(document) = self.get(DOCUMENTS, from)? else { return Ok("absent") };
+        let tags = tags_of(&document)?;
+        self.replace(from, None, &[])?;
+        self.replace(to, Some(document), &tags)?;
+        Ok("renamed")
     }
 
     fn replace(&mut self, id: &str, new: Option<Bytes>, tags: &[String]) -> Result<&'static str> {

@@ -1,7 +1,7 @@
 //! What the laws cannot know: the index, retries and the sharing of files.
 #![allow(clippy::unwrap_used, reason = "a test")]
 
-use d_engine::state_machine::{Bytes, Entry, EntryKind, StateMachine as _};
+use d_engine::state_machine::{Bytes, Entry, EntryKind, Error, StateMachine as _};
 use documents::Documents;
 use documents::command::Header;
 
@@ -51,12 +51,37 @@ async fn a_retry_does_not_undo_a_later_write() {
     assert_eq!(documents.view().get("a").unwrap(), None);
 }
 
+#[tokio::test]
+async fn version_1_stops_at_a_renaming_and_version_2_continues_there() {
+    let dir = tempfile::tempdir().unwrap();
+    let old = Documents::open_version(dir.path(), 1).unwrap();
+    apply(&old, &["a", "b"].map(|id| header(id, 1, id).put(&format!(r#"{{"tags": ["was {id}"]}}"#)))).await;
+    let rename = header("a", 2, "a").rename("b");
+    for unknown in [rename.clone(), r#"{"client": "a", "sequence": 2, "id": "a", "of_version_3": 1}"#.into()] {
+        assert!(old.describe_command(&unknown).is_err());
+        let applied = old.apply(vec![Entry::new(3, 1, EntryKind::Command, unknown)]).await;
+        assert!(matches!(applied, Err(Error::Unsupported { .. })), "{applied:?}");
+        assert_eq!(old.last_applied().index, 2);
+    }
+    old.flush().unwrap();
+    drop(old);
+
+    let new = Documents::open(dir.path()).unwrap();
+    assert_eq!(new.describe_command(&rename).unwrap().version, 2);
+    let commands = [rename.clone(), rename, header("a", 3, "a").rename("c"), header("a", 4, "b").rename("b")];
+    assert_eq!(apply(&new, &commands).await, ["renamed", "renamed", "absent", "renamed"]);
+    let view = new.view();
+    assert_eq!((view.count(), view.get("a").unwrap()), (1, None));
+    assert_eq!(view.find("was a", "", 9).unwrap(), ["b"]);
+    assert_eq!(view.find("was b", "", 9).unwrap(), [""; 0]);
+}
+
 #[test]
 fn malformed_documents_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let documents = Documents::open(dir.path()).unwrap();
     for document in ["", "[]", "{", r#"{"tags": 1}"#, r#"{"tags": [""]}"#, r#"{"tags": ["a\u0000b"]}"#] {
-        assert!(documents.check_command(&header("one", 1, "a").put(document)).is_err(), "{document}");
+        assert!(documents.describe_command(&header("one", 1, "a").put(document)).is_err(), "{document}");
     }
 }
 

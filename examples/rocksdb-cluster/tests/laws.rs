@@ -50,7 +50,7 @@ impl StateMachineBuilder for Builder {
     }
 
     fn failing_command(&self) -> Option<Bytes> {
-        Some("no JSON".into())
+        Some(Header { client: "failing".into(), sequence: 1, id: "absent".into() }.rename("other"))
     }
 
     fn key(&self, n: u64) -> Option<Bytes> {

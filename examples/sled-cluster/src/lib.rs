@@ -84,13 +84,12 @@ impl<S: KvStore> StateMachine for Counters<S> {
             let mut response = Bytes::new();
             if entry.index > next.applied.index {
                 next.applied = entry.id();
-                // An error would stop every replica, so an invalid command only gets an empty response.
-                if self.check_command(&entry.data).is_ok() {
-                    let count = changed.get(&entry.data).copied().map_or_else(|| self.count(&entry.data), Ok)? + 1;
-                    changed.insert(&entry.data, count);
-                    next.total += 1;
-                    response = encode(&[count]);
-                }
+                // The leader has accepted the command, so it comes from a newer version. Skipping it would fork the state.
+                self.check_command(&entry.data).map_err(|error| Error::unsupported(error.to_string()))?;
+                let count = changed.get(&entry.data).copied().map_or_else(|| self.count(&entry.data), Ok)? + 1;
+                changed.insert(&entry.data, count);
+                next.total += 1;
+                response = encode(&[count]);
             }
             results.push(ApplyResult::new(entry.index, response));
         }
