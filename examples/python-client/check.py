@@ -2,7 +2,7 @@
 
 Usage: check.py PATH_OF_D_ENGINE
 
-The program `chaos-bank`, a node with a typed application, must be in the same directory.
+The programs `chaos-bank` and `chaos-counter`, nodes with a typed application and with a custom state machine, must be in the same directory.
 """
 
 from __future__ import annotations
@@ -44,7 +44,29 @@ def main() -> None:
     check_tls_and_token(program)
     with cluster(program.with_name("chaos-bank")) as endpoints:
         check_app(Client(endpoints))
+    check_custom_commands(program.with_name("chaos-counter"))
     print(f"{WRITERS * WRITES} writes across kill -9 of the leader: each applied once, each watched once and in order")
+
+
+def check_custom_commands(program: pathlib.Path) -> None:
+    largest = 16 << 20
+    with cluster(program, settings={"D_ENGINE__LIMITS__MAX_COMMAND_BYTES": str(largest)}) as endpoints:
+        command = [sys.executable, str(pathlib.Path(__file__).with_name("custom_command.py")), "--endpoints", endpoints]
+        done = subprocess.run(command, capture_output=True, text=True, check=True)
+        assert done.stdout == "the counter is now 5\na query returns 5\n" and "Traceback" not in done.stderr, done
+        for count, endpoint in enumerate(endpoints.split(","), start=6):
+            assert int(Client(endpoint).propose(b"x")) == count
+        client = Client(endpoints)
+        assert int(client.propose(bytes(largest))) == 8 + largest
+        assert refusal(lambda: client.propose(bytes(largest + 1))).limit == largest
+        assert "empty" in refusal(lambda: client.propose(b"")).why
+        kill_leader(program, endpoints)
+        assert int(client.read(b"")) == 8 + largest
+    try:
+        Client(endpoints, timeout=0.5).propose(b"x")
+        sys.exit("a cluster that has ended answered")
+    except Unavailable:
+        pass
 
 
 def check_app(client: Client) -> None:
@@ -96,12 +118,14 @@ def check_tls_and_token(program: pathlib.Path) -> None:
 
 
 @contextmanager
-def cluster(program: pathlib.Path, *options: str, variables: dict[str, str] | None = None) -> Iterator[str]:
+def cluster(
+    program: pathlib.Path, *options: str, variables: dict[str, str] | None = None, settings: dict[str, str] | None = None
+) -> Iterator[str]:
     """Nodes for as long as the block runs, three by default; nothing of them stays. `variables` gets those that commands need."""
     variables = {} if variables is None else variables
     with tempfile.TemporaryDirectory() as directory:
         command = [str(program), "up", "--data", f"{directory}/cluster", "--port", str(free_ports(3)), *options]
-        up = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+        up = subprocess.Popen(command, env=os.environ | (settings or {}), stdout=subprocess.PIPE, text=True)
         assert up.stdout
         try:
             for line in up.stdout:

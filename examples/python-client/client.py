@@ -16,7 +16,8 @@ from typing import Any, TypeVar
 
 import grpc
 import msgpack  # type: ignore[import-untyped, unused-ignore]
-from d_engine.v1 import app_pb2, error_pb2, kv_pb2, lease_pb2, session_pb2, watch_pb2
+from d_engine.v1 import app_pb2, error_pb2, kv_pb2, lease_pb2, pipeline_pb2, session_pb2, watch_pb2
+from google.protobuf import text_format
 from google.protobuf.message import Message
 from grpc_status import rpc_status
 
@@ -44,6 +45,8 @@ OPTIONS = [
     ("grpc.keepalive_timeout_ms", 5_000),
     ("grpc.http2.ping_timeout_ms", 5_000),
     ("grpc.http2.max_pings_without_data", 0),
+    # The response of a custom state machine can exceed the default of 4 MiB.
+    ("grpc.max_receive_message_length", 64 << 20),
 ]
 # Refusals that every attempt of the same write gets. The others say nothing about an earlier attempt.
 SAME_EVERY_TIME = {
@@ -130,6 +133,7 @@ class Client:
         self._metadata = (("authorization", f"Bearer {token.strip()}"),) if token else ()
         self._preferred = self.endpoints[0]
         self._channels: dict[str, grpc.Channel] = {}
+        self._reached: set[str] = set()
         self._session: _Session | None = None
         self._lock = threading.Lock()
         self._opening = threading.Lock()
@@ -209,6 +213,59 @@ class Client:
         """Runs a linearizable query of a typed application."""
         response = self._call("App/Query", app_pb2.AppQueryRequest(app=app, query=msgpack.packb(query)), app_pb2.AppQueryResponse)
         return msgpack.unpackb(response.answer, strict_map_key=False)
+
+    def propose(self, command: bytes) -> bytes:
+        """Sends a command to a custom state machine, and returns its response.
+
+        Sessions do not cover such commands, so it is retried only while it has had no effect. Otherwise, this raises Unknown.
+        """
+        return self._pipelined(pipeline_pb2.Request(id=1, propose=pipeline_pb2.Propose(command=command)))
+
+    def read(self, query: bytes) -> bytes:
+        """Runs a linearizable query of a custom state machine."""
+        return self._pipelined(pipeline_pb2.Request(id=1, read=pipeline_pb2.Read(query=query)))
+
+    def _pipelined(self, request: pipeline_pb2.Request) -> bytes:
+        """Sends one request on a stream of its own. Errors arrive in the response, unless the stream itself fails."""
+        deadline = time.monotonic() + self.timeout
+        while True:
+            address = self._preferred
+            try:
+                response = self._exchange(address, request, deadline)
+                if response.HasField("reply"):
+                    return response.reply.response
+                detail = response.error
+            except grpc.RpcError as error:
+                self._reached.discard(address)
+                detail = detail_of(error) or error_pb2.ErrorDetail(unknown=error_pb2.ErrorDetail.Unknown())
+            kind = detail.WhichOneof("error") or "unknown"
+            message = f"{address}: {text_format.MessageToString(detail, as_one_line=True)}"
+            if kind == "rejected":
+                raise Refused(message, detail)
+            self._leave(address)
+            if kind == "unknown" and request.HasField("propose"):
+                raise Unknown(message)
+            if time.monotonic() >= deadline:
+                raise Unavailable(message)
+            time.sleep(random.uniform(0.05, 0.1))
+
+    def _exchange(self, address: str, request: pipeline_pb2.Request, deadline: float) -> pipeline_pb2.Response:
+        call = self._channel(address).stream_stream(
+            "/d_engine.v1.Pipeline/Open", pipeline_pb2.RequestBatch.SerializeToString, pipeline_pb2.ResponseBatch.FromString
+        )
+        timeout = max(0.1, (deadline - time.monotonic()) / 2)
+        # A call that fails to connect looks like one that broke after it was sent, so an empty stream goes first.
+        if address not in self._reached:
+            try:
+                list(call(iter([]), timeout=timeout / 2, metadata=self._metadata))
+            except grpc.RpcError as error:
+                unreachable = error_pb2.ErrorDetail(unavailable=error_pb2.ErrorDetail.Unavailable(why=error.details()))
+                return pipeline_pb2.Response(error=detail_of(error) or unreachable)
+            self._reached.add(address)
+        batches = call(iter([pipeline_pb2.RequestBatch(requests=[request])]), timeout=timeout, metadata=self._metadata)
+        responses: list[pipeline_pb2.Response] = [response for batch in batches for response in batch.responses]
+        # Without a response, the outcome is unknown.
+        return responses[0] if responses else pipeline_pb2.Response()
 
     def watch(
         self, start: bytes, end: bytes | None = None, since: int | None = None, timeout: float | None = None

@@ -173,14 +173,18 @@ mod tests {
     #[test]
     fn the_page_on_languages_shows_the_programs_that_are_checked_and_their_commands() {
         let page = fs::read_to_string(root().join("docs/languages.md")).unwrap();
-        let shown =
-            [(&PYTHON, "python", "quickstart.py"), (&NODE, "ts", "quickstart.ts"), (&GO, "go", "quickstart/main.go")];
-        for (client, language, program) in shown {
-            let program = fs::read_to_string(client.folder().join(program)).unwrap();
+        let shown = [
+            (&PYTHON, "python", &["quickstart.py", "custom_command.py"][..]),
+            (&NODE, "ts", &["quickstart.ts"][..]),
+            (&GO, "go", &["quickstart/main.go"][..]),
+        ];
+        for (client, language, programs) in shown {
+            let program: String =
+                programs.iter().map(|name| fs::read_to_string(client.folder().join(name)).unwrap()).collect();
             let blocks = blocks(&page, language);
             assert!(!blocks.is_empty(), "no program in {language}");
             for block in blocks {
-                assert!(program.contains(block), "this is not in the {} client's quickstart:\n{block}", client.name);
+                assert!(program.contains(block), "this is not in the {} client's programs:\n{block}", client.name);
             }
         }
         for command in [PYTHON.build, GO.build].map(|build| build.lines().next().unwrap()) {
