@@ -15,6 +15,8 @@ use super::{ClientError, KeyValue, ReadMode, Reason, Result};
 
 /// The number of random bytes in a token.
 const SECRET_LEN: usize = 32;
+/// The maximum length of a token in a program's own format, in bytes.
+const OPAQUE_LEN_MAX: usize = 4_096;
 
 /// A user's bearer token: the percent-encoded user name, a dot and 256 random bits.
 ///
@@ -55,6 +57,23 @@ impl AccessToken {
         match user_of_token(token).filter(|_| has_secret) {
             Some(user) => Ok(Self { user: user.into_owned(), text: token.to_owned() }),
             None => Err(AccessError::WrongToken { user: String::new() }.into()),
+        }
+    }
+
+    /// Like [`parse`](Self::parse), but also accepts a token in a program's own format, for its
+    /// [authorizer](crate::admission::Authorizer). The [`user`](Self::user) of such a token is empty.
+    ///
+    /// # Errors
+    /// Fails unless the token is 1 to 4,096 printable ASCII characters without a space. The error does not include the text.
+    pub fn parse_any(text: &str) -> Result<Self> {
+        let token = text.trim_start_matches('\u{feff}').trim();
+        let is_word = (1..=OPAQUE_LEN_MAX).contains(&token.len()) && token.bytes().all(|byte| byte.is_ascii_graphic());
+        match Self::parse(token) {
+            Ok(token) => Ok(token),
+            Err(_) if is_word => Ok(Self { user: String::new(), text: token.to_owned() }),
+            Err(_) => Err(ClientError::malformed(format!(
+                "expected one token of 1 to {OPAQUE_LEN_MAX} printable ASCII characters, without spaces or line breaks"
+            ))),
         }
     }
 

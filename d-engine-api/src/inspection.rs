@@ -16,7 +16,7 @@ pub struct Inspection {
     pub peers: Vec<Reach>,
     /// The settings against which these values should be checked.
     pub settings: InspectedSettings,
-    /// Whether clients need a token.
+    /// Whether access control is on, or the program has an authorizer.
     pub access_control: bool,
     /// Descriptions of current or upcoming problems with the certificates on any of the node's ports.
     pub certificate_notices: Vec<String>,

@@ -8,7 +8,7 @@ use d_engine_core::command::AccessControl;
 use d_engine_core::{KvAnswer, KvCommand, KvQuery, LogId, WatchSink};
 use futures_util::future::join_all;
 
-use super::admission::AccessState;
+use super::admission::{AccessState, Authorizer};
 use super::{
     ClusterView, Inspection, NodeAnswer, NodeReport, Operated, Operation, Reason, Result, ServerLimits, SnapshotAnswer,
     SnapshotOffer, SnapshotSource, answer_of,
@@ -86,6 +86,11 @@ pub trait NodeService: Send + Sync + 'static {
     /// Who may do what, as this node has applied it; `None`: its state machine has no users. Asked once, when the server
     /// starts, which then checks every call of a client.
     fn access_control(&self) -> Option<Arc<AccessControl>> {
+        None
+    }
+
+    /// Returns the program's function that decides on each request of a client. Asked once, when the server starts.
+    fn authorizer(&self) -> Option<Authorizer> {
         None
     }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use d_engine::Error;
 use d_engine::archive::Archive;
-use d_engine::recovery::{NodeStores, state_digest};
+use d_engine::recovery::{DataCheck, NodeStores, check_archive, state_digest};
 use futures_util::StreamExt as _;
 
 use crate::name::Object;
@@ -33,7 +33,8 @@ pub struct Verified {
     pub problems: Vec<String>,
     /// The entries within the range of the backup that cannot be restored because of these problems.
     pub unrestorable: Vec<RangeInclusive<u64>>,
-    /// One sentence for each base that could not be compared with another replica when it was taken, or with the replay now.
+    /// One sentence for each base that could not be compared with another replica when it was taken, or with the replay now, and
+    /// for each base whose data the state machine could not [check](check_archive).
     pub unchecked: Vec<String>,
 }
 
@@ -139,7 +140,22 @@ impl<F: Fn(&Path) -> Result<NodeStores, Error> + Clone + Send + Sync + 'static> 
         logs: Vec<Object>,
         to: u64,
     ) -> Result<Archive, BackupError> {
-        let mut archive = self.reading.base(base, self.dir).await?;
+        let archive = self.reading.base(base, self.dir).await?;
+        let (mut archive, data) = check_archive(archive, self.open.clone(), self.work_dir).await?;
+        match data {
+            DataCheck::Damaged(why) => {
+                return Err(self
+                    .reading
+                    .bucket
+                    .damaged(base, format!("the state machine cannot read its data: {why}")));
+            }
+            DataCheck::NotChecked(why) => {
+                self.verified
+                    .unchecked
+                    .push(format!("the data of the base at entry {} was not checked: {why}", base.last));
+            }
+            _ => {}
+        }
         if let Some(mut replayed) = replayed {
             let mut is_equal = (replayed.head().digest == archive.head().digest).then_some(true);
             if is_equal.is_none() {

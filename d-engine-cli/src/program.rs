@@ -107,6 +107,19 @@ pub(crate) fn builder(config: NodeConfig) -> NodeBuilder {
     steps.fold(Node::builder(config), |builder, step| step(builder))
 }
 
+/// Like [`stores`], for a temporary copy of an archive's state. It fails unless the program opens its state machine in the directory
+/// that it is given, because any other state machine may be the one that a node is using.
+pub(crate) fn temporary_stores(dir: &Path) -> Result<NodeStores, Error> {
+    let builder = builder(NodeConfig::for_dir(dir).engine(Engine::File));
+    if !builder.opens_state_machine() {
+        return Err(Error::unsupported(
+            "this program cannot load the archive's state machine; run `snapshot inspect` with a program that passes it to \
+             NodeBuilder::open_state_machine",
+        ));
+    }
+    builder.into_stores()
+}
+
 /// Returns a function that opens the stores in a directory, for a backup, a restore or a recovery.
 pub(crate) fn stores(engine: Engine, options: StorageOptions) -> impl Fn(&Path) -> Result<NodeStores, Error> + Clone {
     move |dir| {

@@ -1,5 +1,6 @@
 //! Collects the parts of a node, checks them, and starts the node.
 
+mod access;
 mod standing;
 
 use std::path::Path;
@@ -118,6 +119,7 @@ impl NodeBuilder {
     #[cfg(feature = "server")]
     #[must_use]
     pub fn repair_notice(self, notice: repair::RepairNotice) -> Self {
+        notice.note_authorizer(&self.config);
         Self { notice, owns_process: true, ..self }
     }
 

@@ -107,6 +107,7 @@ pub(crate) struct Unlisted {
     pub(crate) sets_snapshot_entries: bool,
     /// The same for `snapshot.max_entries_behind`.
     pub(crate) sets_max_entries_behind: bool,
+    pub(crate) authorizer: Option<d_engine_api::admission::Authorizer>,
     #[cfg(feature = "server")]
     pub(crate) network: Option<Network>,
 }

@@ -197,9 +197,11 @@ pub mod key_value {
 #[doc(inline)]
 pub use d_engine_api::coordination;
 
-/// Access control: users, permissions and tokens. The methods that manage them are on [`KeyValue`].
+/// Access control: users, permissions and tokens. The methods that manage them are on [`KeyValue`]. A custom state machine uses
+/// [`NodeBuilder::authorize`] instead.
 pub mod access {
     pub use crate::node_core::recover_admin;
+    pub use d_engine_api::admission::{AccessAction, AccessRequest, AccessVerdict};
     pub use d_engine_api::{AccessList, AccessToken};
     pub use d_engine_types::command::{AccessControl, AccessError, AccessRights, AccessUser, KeyGrant, KeySpan};
 }
@@ -339,6 +341,7 @@ pub mod storage {
 pub mod recovery {
     pub use crate::data_dir::seal::is_sealed;
     pub use crate::data_dir::volume::copy_store;
+    pub use crate::rebuild::{DataCheck, check_archive, save_checked};
     pub use crate::rebuild::{
         NewCluster, NodeStores, RebuildError, Recovered, Restore, Revisions, SalvageOptions, Salvaged, Survivor,
         replay, restore, state_digest,

@@ -5,6 +5,7 @@
 //! hard state is written last and belongs to the new cluster. That cluster has a new id, so it rejects nodes of the old
 //! one.
 
+mod data_check;
 mod recover;
 mod replace;
 mod replay;
@@ -31,6 +32,7 @@ use crate::remote::{Created, Remote};
 use crate::snapshots::store::{Configuration, Record, SnapshotStore};
 use crate::util::fs::{entries, make_dir_all};
 use crate::{NodeBuilder, NodeId, SharedStateMachine, SnapshotSection, StartupError};
+pub use data_check::{DataCheck, check_archive, save_checked};
 pub use recover::{Recovered, SalvageOptions, Salvaged, Survivor};
 pub use replay::{replay, state_digest};
 pub use restore::{NewCluster, Restore, restore};
@@ -203,6 +205,17 @@ pub enum RebuildError {
         found: String,
         /// The state machine of this program.
         wanted: String,
+    },
+    /// The checksums of the archive match, but the state machine has found damage in its data.
+    #[error(
+        "the data in {archive} was damaged before it was saved: {why}. Use another archive. If there is none, pass \
+         --allow-damage (Restore::allow_damage) to salvage what is readable. Nothing was changed"
+    )]
+    DamagedArchive {
+        /// The path of the archive.
+        archive: String,
+        /// The state machine's error.
+        why: String,
     },
     /// The directory contains no state from which a cluster can be recovered.
     #[error("cannot recover a cluster from {dir}: {why}. Nothing was changed")]

@@ -4,7 +4,7 @@
 use d_engine_core::command::{AccessError, AccessNeed};
 
 use super::audit::{Action, Audited};
-use super::{Caller, Forward};
+use super::{AccessAction, Caller, Forward};
 use crate::{
     Inspection, NodeReport, Operated, Operation, ReadMode, Result, SnapshotAnswer, SnapshotOffer, SnapshotSource,
 };
@@ -28,7 +28,7 @@ impl Caller {
     /// Unless the caller is an admin or a node, removes the parts of a report that can reveal data: the errors of stores and
     /// applications, and the digest, which lets its reader confirm a guess about any key.
     pub fn redact(&self, report: NodeReport) -> NodeReport {
-        match self.check_now(&[AccessNeed::Admin]) {
+        match self.permit_now(&[AccessNeed::Admin]) {
             Ok(()) => report,
             Err(_) => NodeReport { digest: None, ..report.into_public() },
         }
@@ -70,6 +70,8 @@ impl Caller {
 
     /// Changes the membership, transfers leadership or takes a snapshot.
     pub async fn operate(&self, operation: Operation, forward: Forward) -> Result<Operated> {
+        self.consult(AccessAction::Admin)
+            .inspect_err(|error| self.audit_refusal(Action::of_operation(&operation), error))?;
         if operation != Operation::MakeSnapshot {
             self.catch_up().await?;
         }
@@ -86,7 +88,7 @@ impl Caller {
         let audited = self.check_download().await?;
         let snapshot = self.node().fetch_snapshot(local).await;
         // The snapshot may include a change of the access settings.
-        let snapshot = self.check_now(&[AccessNeed::Backup]).and(snapshot);
+        let snapshot = self.permit_now(&[AccessNeed::Backup]).and(snapshot);
         audited.finish(&snapshot);
         snapshot
     }
@@ -99,7 +101,7 @@ impl Caller {
 
     /// Checks that the caller still has the permission for its download. Call it before you send each part.
     pub fn continue_download(&self) -> Result<()> {
-        self.check_now(&[AccessNeed::Backup]).inspect_err(self.refusal_of(DOWNLOAD))
+        self.permit_now(&[AccessNeed::Backup]).inspect_err(self.refusal_of(DOWNLOAD))
     }
 
     /// Logs that the caller was not allowed to send a snapshot.
@@ -109,7 +111,7 @@ impl Caller {
 
     /// Accepts or refuses a snapshot from the leader.
     pub async fn take_snapshot(&self, offer: SnapshotOffer) -> Result<SnapshotAnswer, String> {
-        if self.is_checked() {
+        if self.is_checked() || self.authorizer().is_some() {
             self.audit_refused_snapshot();
             return Err(AccessError::NodesOnly.to_string());
         }

@@ -148,7 +148,11 @@ impl Caller {
             (Proof::Node, _) => (None, "node"),
             (Proof::Certificate(name), _) => (Some(bounded(name)), "certificate"),
             (Proof::Token(_), Some(user)) => (Some(user), "token"),
-            (Proof::Token(_), None) => (None, "none"),
+            (Proof::Token(token), None) => match self.name.get() {
+                Some(name) if token.is_some() => (Some(bounded(name)), "token"),
+                Some(name) => (Some(bounded(name)), if self.common_name().is_some() { "certificate" } else { "none" }),
+                None => (None, "none"),
+            },
         };
         Event { who, auth, from: self.address(), action }
     }

@@ -1,8 +1,9 @@
 //! Authentication of callers, and the check of their permissions.
 
+use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use d_engine_core::command::{AccessControl, AccessNeed, Permissions};
@@ -10,10 +11,10 @@ use d_engine_core::sync::lock;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Forward;
 use super::audit::{Action, Refusals};
 use super::leases::is_about_lease;
 use super::read::BACKGROUND_READS_MAX;
+use super::{AccessAction, Authorizer, Forward};
 use crate::{ClientError, NodeService, ReadMode, Result, revision_query};
 
 /// How long a node tries to catch up with the leader before it refuses a request.
@@ -31,6 +32,7 @@ struct Shared {
     node: Arc<dyn NodeService>,
     /// `None` if the state machine has no users.
     control: Option<Arc<AccessControl>>,
+    authorizer: Option<Authorizer>,
     /// Notified when the access settings change.
     changed: watch::Sender<()>,
     /// Caches a positive result of [`NodeService::has_caught_up`].
@@ -51,6 +53,7 @@ impl Gate {
             control.on_change(move || changed.send_replace(()));
         }
         Self(Arc::new(Shared {
+            authorizer: node.authorizer(),
             node,
             control,
             changed,
@@ -70,7 +73,17 @@ impl Gate {
     pub fn caller(&self, proof: Proof, address: Option<SocketAddr>) -> Caller {
         let (known, long_read) = (Mutex::default(), Semaphore::new(1));
         let background_reads = self.node().background_read_timeout().map(|_| Semaphore::new(BACKGROUND_READS_MAX));
-        Caller { gate: self.clone(), proof, address, method: "request", known, long_read, background_reads }
+        Caller {
+            gate: self.clone(),
+            proof,
+            common_name: None,
+            name: OnceLock::new(),
+            address,
+            method: "request",
+            known,
+            long_read,
+            background_reads,
+        }
     }
 
     pub(super) fn long_reads(&self) -> Arc<Semaphore> {
@@ -143,6 +156,9 @@ pub enum Proof {
 pub struct Caller {
     pub(super) gate: Gate,
     proof: Proof,
+    common_name: Option<Arc<str>>,
+    /// The name that the authorizer has given the caller.
+    pub(super) name: OnceLock<Cow<'static, str>>,
     address: Option<SocketAddr>,
     method: &'static str,
     /// The caller's permissions, and the version of the settings that they come from.
@@ -161,6 +177,17 @@ impl Caller {
         Self { method, ..self }
     }
 
+    /// Adds the common name in the certificate that the TLS handshake has verified, for the node's [`Authorizer`].
+    #[must_use]
+    pub fn certified_as(self, common_name: Option<Arc<str>>) -> Self {
+        Self { common_name, ..self }
+    }
+
+    /// Returns whether the caller is a user of the built-in store, or the node's [`Authorizer`] lets it read the status.
+    pub fn is_authenticated(&self) -> bool {
+        self.user().is_some() || self.authorizer().is_some() && self.consult(AccessAction::Status).is_ok()
+    }
+
     /// Returns the caller's user name, or `None` if the caller is a node, is not authenticated, or access control is off.
     pub fn user(&self) -> Option<String> {
         Some(self.permissions().ok()??.user().to_owned())
@@ -176,6 +203,7 @@ impl Caller {
     /// # Errors
     /// `Rejected` with an [`AccessError`](crate::AccessError), or `Unavailable` if the check requires a quorum and there is none.
     pub async fn check(&self, needs: &[AccessNeed]) -> Result<()> {
+        self.consult_on_needs(needs).inspect_err(self.refusal_of(self.method))?;
         self.catch_up().await?;
         self.authorize(needs, ReadMode::Linearizable).await.inspect_err(self.refusal_of(self.method))
     }
@@ -190,14 +218,21 @@ impl Caller {
 
     /// Checks permissions without a quorum, and logs a refusal under the name `action`.
     pub(super) async fn permit(&self, action: &'static str, needs: &[AccessNeed]) -> Result<()> {
+        self.consult_on_needs(needs).inspect_err(self.refusal_of(action))?;
         self.authorize(needs, ReadMode::Local).await.inspect_err(self.refusal_of(action))
+    }
+
+    /// Like [`permit`](Caller::permit), but neither waits nor logs.
+    pub(super) fn permit_now(&self, needs: &[AccessNeed]) -> Result<()> {
+        self.consult_on_needs(needs)?;
+        self.check_now(needs)
     }
 
     pub(super) fn refusal_of(&self, action: &'static str) -> impl FnOnce(&ClientError) {
         move |error| self.audit_refusal(Action::new(action), error)
     }
 
-    /// Checks permissions. `mode` is the consistency with which the keys of leases are looked up.
+    /// Checks the permissions of a user of the built-in store. `mode` is the consistency with which the keys of leases are looked up.
     pub(super) async fn authorize(&self, needs: &[AccessNeed], mode: ReadMode) -> Result<()> {
         if self.check_now(needs).is_ok() {
             return Ok(());
@@ -293,6 +328,17 @@ impl Caller {
 
     pub(super) fn control(&self) -> Option<&AccessControl> {
         self.gate.0.control.as_deref().filter(|_| !matches!(self.proof, Proof::Node))
+    }
+
+    pub(super) fn authorizer(&self) -> Option<&Authorizer> {
+        self.gate.0.authorizer.as_ref().filter(|_| !matches!(self.proof, Proof::Node))
+    }
+
+    pub(super) fn common_name(&self) -> Option<&str> {
+        match &self.proof {
+            Proof::Certificate(name) => Some(name),
+            _ => self.common_name.as_deref(),
+        }
     }
 
     pub(super) fn access_changes(&self) -> watch::Receiver<()> {

@@ -11,6 +11,8 @@
 //! | Watch | [`Caller::admit_watch`] | Key sizes, and permissions for as long as the watch lasts |
 //! | Administration | One method of [`Caller`] each | Permissions |
 //!
+//! Permissions come from the users of the built-in store and from the program's [`Authorizer`]. If a node has both, both must agree.
+//!
 //! No request of a client is admitted while the node's access settings may be outdated; see [`AccessState`].
 //!
 //! A `Caller` also writes the audit log, to the `tracing` target [`AUDIT`].
@@ -19,6 +21,7 @@
 
 mod admin;
 mod audit;
+mod authorizer;
 mod caller;
 mod leases;
 mod long_reads;
@@ -27,6 +30,7 @@ mod response_size;
 mod write;
 
 pub use audit::{AUDIT, Audited};
+pub use authorizer::{AccessAction, AccessRequest, AccessVerdict, Authorizer};
 pub use caller::{AccessState, Caller, Gate, Proof};
 #[doc(hidden)]
 pub use long_reads::is_long;

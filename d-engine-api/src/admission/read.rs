@@ -4,20 +4,24 @@
 //! acknowledged before a linearizable read began, including the one that turns access control on.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_core::command::{KvWatch, Permissions};
 use d_engine_core::{KvAnswer, KvQuery, LogId, WatchSink};
 use futures_util::future::BoxFuture;
 use tokio::sync::SemaphorePermit;
+use tokio::time::timeout;
 
 use super::leases::is_about_lease;
 use super::long_reads::is_long;
-use super::{AccessState, Caller};
+use super::{AccessAction, AccessState, Caller};
 use crate::{ClientError, FRAME_LEN_MAX, ReadMode, Reply, Result, revision_query};
 
 /// The maximum number of reads, or batches of them, that one pipeline has in flight on a store that may block.
 pub(super) const BACKGROUND_READS_MAX: usize = 256;
+/// How often the authorizer is asked again about an open watch. It cannot announce a change.
+const WATCH_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Caller {
     /// Runs a key-value query. One that may visit many keys runs on a blocking thread.
@@ -26,7 +30,7 @@ impl Caller {
     /// `Rejected` if the caller lacks a permission. Otherwise, see [`NodeService::read`](crate::NodeService::read).
     pub async fn ask(&self, query: KvQuery, mode: ReadMode) -> Result<(LogId, KvAnswer)> {
         self.node().check_key_value()?;
-        if !self.is_checked() && !is_long(&query) {
+        if !self.is_checked() && !is_long(&query) && self.authorizer().is_none() {
             let answer = self.node().ask(query.clone(), mode).await;
             if !self.is_checked() {
                 return answer;
@@ -39,7 +43,8 @@ impl Caller {
     /// Like [`ask`](Caller::ask), for an encoded query to any state machine. Rejects a range that cannot fit in a frame.
     pub async fn read(&self, query: Bytes, mode: ReadMode) -> Result<Reply> {
         let _permit = self.background_permit().await?;
-        if !self.is_checked() && !self.is_long_encoded(&query) {
+        if !self.is_checked() && !self.is_long_encoded(&query) && !self.is_guarded_store_query(&query) {
+            self.consult(AccessAction::Query(&query)).inspect_err(self.refusal_of("read"))?;
             let reply = self.node().read(query.clone(), mode).await;
             if !self.is_checked() {
                 return reply;
@@ -51,18 +56,24 @@ impl Caller {
         Ok(Reply { at, response: answer.encode() })
     }
 
+    fn is_guarded_store_query(&self, query: &Bytes) -> bool {
+        self.authorizer_guards_store() && KvQuery::decode_bytes(query.clone()).is_ok()
+    }
+
     async fn background_permit(&self) -> Result<Option<SemaphorePermit<'_>>> {
         let Some(permits) = &self.background_reads else { return Ok(None) };
         if let Ok(permit) = permits.try_acquire() {
             return Ok(Some(permit));
         }
         let limit = self.node().background_read_timeout().unwrap_or_default() / 4;
-        Box::pin(tokio::time::timeout(limit, permits.acquire())).await.map(Result::ok).map_err(|_| ClientError::Busy)
+        Box::pin(timeout(limit, permits.acquire())).await.map(Result::ok).map_err(|_| ClientError::Busy)
     }
 
     async fn ask_checked(&self, query: KvQuery, mode: ReadMode, len_max: usize) -> Result<(LogId, KvAnswer)> {
         // Watches start with this query. Any user may learn the revision, but not the record.
         let mut needs = if query == revision_query() { Vec::new() } else { query.needs() };
+        self.consult_on_query(&query)?;
+        let is_record_hidden = query == revision_query() && self.consult(AccessAction::Query(&query.encode())).is_err();
         self.authorize(&needs, mode).await?;
         let (at, mut answer) = match is_long(&query) {
             true => Box::pin(self.ask_long(query, mode, len_max)).await?,
@@ -73,7 +84,9 @@ impl Caller {
         let permissions = self.permissions()?;
         let may_read = |key: &[u8]| permissions.as_ref().is_none_or(|permissions| permissions.may_read(key));
         match &mut answer {
-            KvAnswer::Get { record, .. } => *record = record.take().filter(|record| may_read(&record.key)),
+            KvAnswer::Get { record, .. } => {
+                *record = record.take().filter(|record| !is_record_hidden && may_read(&record.key))
+            }
             KvAnswer::Lease { lease: Some(lease), .. } => lease.keys.retain(|key| may_read(key)),
             _ => {}
         }
@@ -87,7 +100,12 @@ impl Caller {
     pub async fn read_together(&self, queries: &[Bytes], bytes_max: usize) -> Vec<Result<Reply>> {
         let Ok(before) = self.permissions() else { return Vec::new() };
         let is_permitted = |query| before.as_ref().is_none_or(|permissions| is_permitted_read(permissions, query));
-        let count = queries.iter().take_while(|query| !self.is_long_encoded(query) && is_permitted(query)).count();
+        let is_authorized =
+            |query: &Bytes| !self.is_guarded_store_query(query) && self.consult(AccessAction::Query(query)).is_ok();
+        let count = queries
+            .iter()
+            .take_while(|query| !self.is_long_encoded(query) && is_permitted(query) && is_authorized(query))
+            .count();
         if count == 0 {
             return Vec::new();
         }
@@ -128,12 +146,18 @@ impl Caller {
         let (caller, needs, mut changes) = (Arc::clone(self), watch.needs(), self.access_changes());
         self.permit("watch", &needs).await?;
         let refused = async move {
-            while changes.changed().await.is_ok() {
-                if let Err(refusal) = caller.check_now(&needs).inspect_err(caller.refusal_of("watch")) {
+            loop {
+                let changed = match caller.authorizer() {
+                    Some(_) => timeout(WATCH_RECHECK_INTERVAL, changes.changed()).await.unwrap_or(Ok(())),
+                    None => changes.changed().await,
+                };
+                if changed.is_err() {
+                    return ClientError::ShuttingDown;
+                }
+                if let Err(refusal) = caller.permit_now(&needs).inspect_err(caller.refusal_of("watch")) {
                     return refusal;
                 }
             }
-            ClientError::ShuttingDown
         };
         Ok((AdmittedWatch { caller: Arc::clone(self), watch }, Box::pin(refused)))
     }
@@ -152,7 +176,7 @@ impl AdmittedWatch {
     /// `Rejected` if the caller has lost the permission. Otherwise, see [`NodeService::watch`](crate::NodeService::watch).
     pub fn start(&mut self, from_revision: u64, sink: Box<dyn WatchSink>) -> Result<()> {
         self.watch.from_revision = from_revision;
-        self.caller.check_now(&self.watch.needs()).inspect_err(self.caller.refusal_of("watch"))?;
+        self.caller.permit_now(&self.watch.needs()).inspect_err(self.caller.refusal_of("watch"))?;
         self.caller.node().watch(self.watch.encode(), sink)
     }
 }

@@ -8,7 +8,7 @@ use d_engine_core::{KvCommand, KvRequest};
 
 use super::audit::Action;
 use super::response_size::check_response_len;
-use super::{Caller, Proof};
+use super::{AccessAction, Caller, Proof};
 use crate::{ClientError, NodeService, ReadMode, Reply, Result, check_has_users, check_is_for_callers, outcome_of};
 
 /// The maximum encoded length of a put that takes the fast path. Such a put cannot exceed the limit on keys or responses.
@@ -82,16 +82,21 @@ impl Caller {
                 Write::Opaque(command) => {
                     self.catch_up_for(forward).await?;
                     let is_for_app = KvRequest::is_for_app(&command) && node.has_users();
-                    if !self.is_checked() && !is_for_app {
+                    if !self.is_checked() && !is_for_app && !self.is_guarded_store_command(&command) {
+                        self.consult(AccessAction::Command(&command)).inspect_err(self.refusal_of("write"))?;
                         return Ok(Admitted { command, is_key_value: false });
                     }
-                    self.permit("write", &[]).await?;
+                    self.authorize(&[], ReadMode::Local).await.inspect_err(self.refusal_of("write"))?;
                     decode(command)?
                 }
             };
             check_write(node, &request.command)?;
+            if self.authorizer().is_some() {
+                self.consult_on_command(&request.command, encoded.get_or_insert_with(|| request.encode()))
+                    .inspect_err(|error| self.audit_refusal(Action::of_command(&request.command), error))?;
+            }
             self.catch_up_for(forward).await?;
-            if self.is_checked() && !self.is_permitted_put(&request.command) {
+            if (self.is_checked() || self.authorizer().is_some()) && !self.is_permitted_put(&request.command) {
                 // Boxed to keep the future of every write small.
                 Box::pin(self.authorize_write(&request.command)).await?;
                 if let Some(command) = with_random_id(&request.command)? {
@@ -107,6 +112,10 @@ impl Caller {
         }
     }
 
+    fn is_guarded_store_command(&self, command: &Bytes) -> bool {
+        self.authorizer_guards_store() && KvRequest::decode_bytes(command.clone()).is_ok()
+    }
+
     /// Records the user in an application's command, or removes a caller that a client has claimed. Returns whether it changed.
     fn name_in(&self, command: &mut KvCommand) -> Result<bool> {
         let is_claimed = match command {
@@ -116,9 +125,10 @@ impl Caller {
             KvCommand::AppSubmit { call, .. } => !matches!(call.caller, AppCaller::Anonymous | AppCaller::Local),
             _ => return Ok(false),
         };
-        Ok(match self.permissions()? {
-            Some(permissions) => command.set_app_caller(|| AppCaller::User(permissions.user().to_owned())),
-            None => is_claimed && command.set_app_caller(|| AppCaller::Anonymous),
+        Ok(match (self.permissions()?, self.name.get()) {
+            (Some(permissions), _) => command.set_app_caller(|| AppCaller::User(permissions.user().to_owned())),
+            (None, Some(name)) => command.set_app_caller(|| AppCaller::User(name.to_string())),
+            (None, None) => is_claimed && command.set_app_caller(|| AppCaller::Anonymous),
         })
     }
 
@@ -138,7 +148,7 @@ impl Caller {
 
     /// Returns the fast path of [`admit`](Caller::admit) for the writes of one frame, or `None` if each write needs the full checks.
     pub fn short_puts(&self) -> Option<ShortPuts> {
-        if self.must_catch_up() || self.node().check_key_value().is_err() {
+        if self.must_catch_up() || self.authorizer().is_some() || self.node().check_key_value().is_err() {
             return None;
         }
         Some(ShortPuts {

@@ -7,6 +7,7 @@ mod common;
 mod damage;
 mod faulty;
 mod golden;
+mod linked_bases;
 mod restarts;
 mod slow;
 mod uploads;

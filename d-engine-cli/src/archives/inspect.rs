@@ -3,24 +3,44 @@
 use std::path::Path;
 
 use d_engine::archive::Archive;
+use d_engine::recovery::{DataCheck, check_archive};
 use d_engine::state_machine::app::Summary;
 use d_engine::{Error, SnapshotContent};
 use serde_json::{Value, json};
 
+use super::recover::refusal;
 use super::{open, unusable};
 use crate::common::failure::Failure;
 use crate::common::output::{Format, json_members};
+use crate::common::temporary::default_work_dir;
 use crate::common::text::{counted, thousands};
+use crate::program;
 
 /// The key-value state, and its application.
 type Content = (SnapshotContent, Option<Summary>);
 
-pub(super) fn inspect(file: &Path, format: Format) -> Result<(), Failure> {
-    let mut archive = open(file)?;
+pub(super) async fn inspect(file: &Path, format: Format) -> Result<(), Failure> {
+    let checked = check_archive(open(file)?, program::temporary_stores, &default_work_dir()).await;
+    let (mut archive, data) = checked.map_err(|error| refusal(&error))?;
+    let verdict = match &data {
+        DataCheck::Damaged(why) => {
+            let why = format!("the data in {} was damaged before it was saved: {why}", archive.path().display());
+            return Err(Failure::new(why).next("d-engine snapshot inspect ANOTHER_FILE"));
+        }
+        DataCheck::NotChecked(why) => format!("not checked: {why}"),
+        _ => "verified".to_owned(),
+    };
     let content = read_content(&mut archive)?;
     let (name, content) = (file.display().to_string(), content.as_ref());
-    format
-        .print_rows(&["FIELD", "VALUE"], &rows(&archive, &name, content, format), || as_json(&archive, &name, content));
+    let mut rows = rows(&archive, &name, content, format);
+    if archive.head().metadata.is_directory {
+        rows.push(vec!["data".to_owned(), verdict]);
+    }
+    format.print_rows(&["FIELD", "VALUE"], &rows, || {
+        let mut json = as_json(&archive, &name, content);
+        json["verified"] = (data == DataCheck::Verified).into();
+        json
+    });
     Ok(())
 }
 

@@ -40,7 +40,7 @@ pub(crate) enum Snapshot {
 pub(crate) async fn snapshot(command: Snapshot) -> Result<(), Failure> {
     match command {
         Snapshot::Save(arguments) => save::save(arguments).await,
-        Snapshot::Inspect { file, output } => inspect::inspect(&file, output),
+        Snapshot::Inspect { file, output } => inspect::inspect(&file, output).await,
         Snapshot::Restore(arguments) => restore::restore(arguments).await,
         Snapshot::Make(client) => {
             let endpoint = client.endpoints.first().cloned().unwrap_or_default();

@@ -177,6 +177,7 @@ pub(super) fn refusal(error: &RebuildError) -> Failure {
         RebuildError::Startup(StartupError::HalfMade { .. }) => {
             Failure::new(error).next("d-engine snapshot restore --help")
         }
+        RebuildError::DamagedArchive { .. } => Failure::new(error).next("d-engine snapshot inspect ANOTHER_FILE"),
         RebuildError::Diverged { .. } => Failure::new(error).next("d-engine snapshot save --dir ANOTHER_DIR FILE"),
         _ => Failure::new(error).next("d-engine log inspect DIR"),
     }

@@ -49,6 +49,9 @@ pub(crate) struct Restore {
     /// none
     #[arg(long)]
     access_off: bool,
+    /// Restores an archive whose data is partly damaged, to salvage what is readable
+    #[arg(long)]
+    allow_damage: bool,
     #[command(flatten)]
     revisions: RevisionArguments,
     /// Output format
@@ -57,8 +60,19 @@ pub(crate) struct Restore {
 }
 
 pub(super) async fn restore(arguments: Restore) -> Result<(), Failure> {
-    let Restore { file, node_id, members, dir, engine, options, cluster_name, access_off, revisions, output } =
-        arguments;
+    let Restore {
+        file,
+        node_id,
+        members,
+        dir,
+        engine,
+        options,
+        cluster_name,
+        access_off,
+        allow_damage,
+        revisions,
+        output,
+    } = arguments;
     let asked = revisions.revisions()?;
     available(engine)?;
     let open = program::stores(engine, options.load(engine)?);
@@ -67,9 +81,10 @@ pub(super) async fn restore(arguments: Restore) -> Result<(), Failure> {
     let listen = members.iter().find(|(node, _)| *node == node_id).map(|(_, address)| address.clone());
     let request = d_engine::Restore::new(node_id, members).cluster_name(cluster_name).revisions(asked);
     let request = if access_off { request.access_off() } else { request };
+    let request = if allow_damage { request.allow_damage() } else { request };
     let made = d_engine::restore(archive, &dir, request, open).await;
     let made = made.map_err(|error| refusal(&error))?;
-    let NewCluster { cluster, at, revisions, .. } = made;
+    let NewCluster { cluster, at, revisions, is_unverified, .. } = made;
     let (index, term, shown) = (at.index, at.term, dir.display().to_string());
     output.print(
         format_args!(
@@ -83,6 +98,12 @@ pub(super) async fn restore(arguments: Restore) -> Result<(), Failure> {
         print_start(&start_command(&dir, node_id, &listen));
     }
     print_note(asked, revisions);
+    if is_unverified {
+        print_error(match allow_damage {
+            true => "warning: the restored data is damaged or was not checked",
+            false => "warning: the restored data was not checked for damage; `snapshot inspect` says why",
+        });
+    }
     if is_etcd {
         print_error(
             "warning: users and roles are not restored from an etcd snapshot, so access control is off. To turn it on, \

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use d_engine::archive::{ArchiveHead, SaveOptions};
+use d_engine::recovery::{DataCheck, save_checked};
 use d_engine::{Error, SnapshotChecksum, SnapshotSource};
 use d_engine_net::{Client, ClientError, Download};
 use serde_json::{Value, json};
@@ -20,6 +21,7 @@ use crate::common::owner::{self, Archive};
 use crate::common::signals::interrupted;
 use crate::common::streams;
 use crate::common::text::thousands;
+use crate::program;
 
 /// Bytes of a snapshot that is saved too quickly for a progress bar.
 const SMALL: u64 = 8 << 20;
@@ -83,17 +85,23 @@ async fn save_all(arguments: Save) -> Result<(), Failure> {
         }
     };
     let saved = if to_output {
-        d_engine::archive::write_to(source, StandardOutput, progress).await
+        let saved = d_engine::archive::write_to(source, StandardOutput, progress).await;
+        saved.map(|(head, checksum)| (head, checksum, None))
     } else {
-        let saved = d_engine::archive::save(source, &file, options, progress).await;
-        saved.map(|archive| (archive.head().clone(), archive.checksum()))
+        match save_checked(source, file.clone(), options, progress, program::temporary_stores).await {
+            Ok((archive, DataCheck::Damaged(why))) => {
+                bar.inspect(|bar| bar.finish_and_clear());
+                return Err(damaged(&archive, &file, &why));
+            }
+            saved => saved.map(|(archive, data)| (archive.head().clone(), archive.checksum(), Some(data))),
+        }
     };
     if let Some(bar) = bar {
         bar.finish_and_clear();
     }
     match saved {
-        Ok((head, checksum)) => {
-            print_saved(&file, &head, checksum, salvaged, client.output);
+        Ok((head, checksum, data)) => {
+            print_saved(&file, &head, checksum, data, salvaged, client.output);
             Ok(())
         }
         Err(error @ Error::Backend(_)) => {
@@ -102,6 +110,17 @@ async fn save_all(arguments: Save) -> Result<(), Failure> {
         }
         Err(error) => Err(unusable(&error)),
     }
+}
+
+fn damaged(archive: &d_engine::archive::Archive, wanted: &Path, why: &str) -> Failure {
+    let why = format!(
+        "the state of node {} is damaged, so {} was not written: {why}. The damaged archive was kept as {}. Save the state \
+         of another member with --endpoints, and have the cluster check its replicas",
+        archive.head().node,
+        wanted.display(),
+        archive.path().display()
+    );
+    Failure::new(why).next("d-engine verify")
 }
 
 struct StandardOutput;
@@ -143,12 +162,23 @@ async fn from_directory(dir: &Path, salvage: SalvageArguments) -> Result<(Box<dy
     Ok((source, salvaged))
 }
 
-fn print_saved(file: &Path, head: &ArchiveHead, checksum: SnapshotChecksum, salvaged: Value, format: Format) {
-    // An archive in a pipe cannot be read back.
-    let (path, verified) = match file == Path::new("-") {
-        true => ("standard output".to_owned(), ""),
-        false => (file.display().to_string(), "verified, "),
+fn print_saved(
+    file: &Path,
+    head: &ArchiveHead,
+    checksum: SnapshotChecksum,
+    data: Option<DataCheck>,
+    salvaged: Value,
+    format: Format,
+) {
+    let (path, verified) = match &data {
+        // An archive in a pipe cannot be read back.
+        None => ("standard output".to_owned(), ""),
+        Some(DataCheck::Verified) => (file.display().to_string(), "verified, "),
+        Some(_) => (file.display().to_string(), "not checked, "),
     };
+    if let Some(DataCheck::NotChecked(why)) = &data {
+        print_error(format_args!("warning: the archive is complete, but its data was not checked for damage: {why}"));
+    }
     let (at, size) = (head.metadata.last_included, head.metadata.size);
     let (node, index, term) = (head.node, at.index, at.term);
     let bytes = thousands(size);
@@ -159,7 +189,7 @@ fn print_saved(file: &Path, head: &ArchiveHead, checksum: SnapshotChecksum, salv
         format_args!("{path}\t{checksum}\t{index}\t{size}"),
         json!({
             "file": path, "checksum": checksum.to_string(), "node": node, "index": index, "term": term,
-            "snapshot_bytes": size, "salvaged": salvaged,
+            "snapshot_bytes": size, "salvaged": salvaged, "verified": data == Some(DataCheck::Verified),
         }),
     );
 }

@@ -95,7 +95,7 @@ async fn verify(location: &Location, replay: Replay, work_dir: Option<PathBuf>) 
     let Replay { cluster, allow_unencrypted, .. } = replay;
     let backup = location.open()?.allow_unencrypted(allow_unencrypted);
     let open = program::stores(replay.engine, engine_options(&replay)?);
-    let work_dir = work_dir.unwrap_or_else(default_work_dir);
+    let work_dir = work_dir.unwrap_or_else(crate::common::temporary::default_work_dir);
     let verified = backup.verify(cluster, open, &work_dir, progress(location.output)).await;
     let verified = verified.map_err(|error| location.failure(&backup, &error))?;
     location.warn_of_unencrypted(verified.unencrypted_objects);
@@ -117,7 +117,7 @@ async fn verify(location: &Location, replay: Replay, work_dir: Option<PathBuf>) 
     let verdict = if unchecked.is_empty() {
         "the backup is intact"
     } else {
-        "no damage was found, but not every base was compared"
+        "no damage was found, but not every base was compared or checked"
     };
     let verdict = unchecked.iter().cloned().chain(problems.is_empty().then(|| verdict.to_owned()));
     location.output.print(
@@ -135,13 +135,6 @@ async fn verify(location: &Location, replay: Replay, work_dir: Option<PathBuf>) 
     let why = format!("found {} in {}", counted(problems.len() as u64, "problem"), backup.url());
     Err(Failure::new(why)
         .next(format!("d-engine backup base {}  # keeps the current state safe", quoted(backup.url()))))
-}
-
-/// /tmp is often held in memory.
-fn default_work_dir() -> PathBuf {
-    let is_usable =
-        std::env::var_os("TMPDIR").is_none() && rustix::fs::access("/var/tmp", rustix::fs::Access::WRITE_OK).is_ok();
-    if is_usable { "/var/tmp".into() } else { std::env::temp_dir() }
 }
 
 async fn base(location: &Location, cluster: Option<u128>, seconds: u64) -> Result<(), Failure> {

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use d_engine::command::{shown_name, unix_time_ms};
-use d_engine_net::{AccessError, AccessList, AccessRights, AccessToken, AccessUser, ClientError, KeyGrant, KeySpan};
+use d_engine_net::{
+    AccessError, AccessList, AccessRights, AccessToken, AccessUser, ClientError, KeyGrant, KeySpan, Reason,
+};
 use indicatif::HumanDuration;
 use serde_json::{Value, json};
 
@@ -184,7 +186,17 @@ pub(crate) async fn access(command: Access) -> Result<(), Failure> {
 
 async fn turn_on(admin: &str, out: &TokenOutput, client: &ClientArguments) -> Result<(), Failure> {
     let (token, connection) = (AccessToken::generate(admin).or_check(CHECK)?, client.connect()?);
-    if connection.access_list().await.or_check(CHECK)?.is_on {
+    let list = connection.access_list().await;
+    if let Err(error @ ClientError::Rejected { why: Reason::Unsupported { .. } }) = &list
+        && Failure::of_tls(error).is_none()
+    {
+        let why = format!(
+            "{error}. Only the built-in store has users. A program with its own state machine checks its callers with \
+             NodeBuilder::authorize, or requires client certificates (--tls-client-ca)"
+        );
+        return Err(Failure::new(why).next("d-engine doctor"));
+    }
+    if list.or_check(CHECK)?.is_on {
         return Err(refusal(AccessError::AlreadyOn));
     }
     let turn_on = async {

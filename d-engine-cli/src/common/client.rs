@@ -79,8 +79,8 @@ impl ClientArguments {
             (None, Some(token)) => (TOKEN.to_owned(), token.to_string_lossy().into_owned()),
             (None, None) => return Ok(None),
         };
-        let token =
-            AccessToken::parse(&text).map_err(|error| Failure::usage(format!("{name}: {error}")).next(NEW_TOKEN))?;
+        let token = AccessToken::parse_any(&text)
+            .map_err(|error| Failure::usage(format!("{name}: {error}")).next(NEW_TOKEN))?;
         Ok(Some(token))
     }
 

@@ -11,9 +11,13 @@ pub(crate) fn risk(port: &str, exposure: Exposure) -> &'static str {
     }
 }
 
-/// The settings that protect the port.
-pub(crate) fn remedy(port: &str, exposure: Exposure) -> &'static str {
+/// The settings that protect the port. Only the built-in store has users.
+pub(crate) fn remedy(port: &str, exposure: Exposure, is_built_in: bool) -> &'static str {
     match (exposure, port) {
+        (Exposure::Open, ListenerStatus::NODE) if !is_built_in => {
+            "require TLS, and either have the program check its callers (NodeBuilder::authorize) or require client \
+             certificates (--tls-client-ca)"
+        }
         (Exposure::Open, ListenerStatus::NODE) => {
             "require TLS, and either turn on access control or require client certificates (--tls-client-ca)"
         }

@@ -105,6 +105,11 @@ impl Failure {
                 let why = "access control is on, but the request has no token; pass --token-file or set D_ENGINE_TOKEN";
                 Self::new(why).next("d-engine status --token-file FILE")
             }
+            ClientError::Rejected { why: Reason::Access(why @ AccessError::WrongToken { user }) }
+                if user.is_empty() =>
+            {
+                Self::usage(why.cause())
+            }
             ClientError::Rejected { why: Reason::Access(why) } => Self { next: why.remedy(), ..Self::new(why.cause()) },
             ClientError::Rejected { why: Reason::Unsupported { .. } } => failure.next("d-engine status"),
             ClientError::Rejected { why: Reason::QuotaExceeded { .. } } => failure.next("d-engine doctor"),

@@ -85,6 +85,15 @@ fn remove(dir: &Path) -> io::Result<()> {
     fs::remove_dir_all(dir)
 }
 
+/// Returns the place for copies of a whole state. /tmp is often held in memory.
+pub(crate) fn default_work_dir() -> PathBuf {
+    #[cfg(unix)]
+    if std::env::var_os("TMPDIR").is_none() && rustix::fs::access("/var/tmp", rustix::fs::Access::WRITE_OK).is_ok() {
+        return "/var/tmp".into();
+    }
+    std::env::temp_dir()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

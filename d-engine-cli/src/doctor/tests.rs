@@ -346,6 +346,16 @@ fn an_open_or_unencrypted_port_is_never_ok() {
 }
 
 #[test]
+fn access_on_is_advised_only_where_it_works() {
+    for (machine, advice) in [("key-value", "d-engine access on"), ("documents", "NodeBuilder::authorize")] {
+        let mut cluster = listening(&[("node", "0.0.0.0:9081", false, false)], false);
+        cluster.nodes.iter_mut().for_each(|node| node.report.names.state_machine = machine.to_owned());
+        let found = format!("{:?}", access::judge(&cluster));
+        assert!(found.contains(advice) && found.contains("access on") == (machine == "key-value"), "{found}");
+    }
+}
+
+#[test]
 fn ports_are_judged_without_an_admin_token_and_not_vouched_for_on_an_older_release() {
     let mut cluster = listening(&[("node", "0.0.0.0:9081", false, false)], true);
     cluster.nodes.iter_mut().for_each(|node| node.told = Err(Untold::Forbidden));

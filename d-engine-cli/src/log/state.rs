@@ -14,6 +14,11 @@ use crate::common::temporary::Temporary;
 /// Returns the damage in the data directory `dir` of a stopped node, and changes nothing. A database is copied to `temporary` first.
 pub(super) fn damage(dir: &Path, temporary: &Path, options: &BackendOptions) -> Result<Vec<Error>, Error> {
     let mut damage = d_engine::recovery::check_snapshots(dir);
+    let own = dir.join("state");
+    if own.is_dir() {
+        let note = format!("note: {} was not checked, because only its state machine can read it", own.display());
+        crate::common::output::print_error(note);
+    }
     let data = dir.join("kv");
     // A checkpoint identifies its backend, even if the label is damaged.
     let engine = if data.join("checkpoint").exists() { Some(Engine::File) } else { d_engine::engine_of(dir)? };

@@ -23,6 +23,8 @@ pub enum PeerIdentity {
 pub(crate) struct PeerInfo {
     pub(crate) address: Option<SocketAddr>,
     pub(crate) identity: PeerIdentity,
+    /// The common name in its verified certificate.
+    pub(crate) common_name: Option<Arc<str>>,
     /// What the other end leaves unread.
     pub(crate) reader: Arc<Reader>,
 }

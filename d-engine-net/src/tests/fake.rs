@@ -15,6 +15,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
 
+use crate::api::admission::Authorizer;
 use crate::api::{
     ClientError, MemberStatus, NodeService, NodeStatus, ReadMode, Reason, Reply, Result, ServerLimits, SnapshotAnswer,
     SnapshotHead, SnapshotOffer, SnapshotSink, SnapshotSource, TransferProgress,
@@ -56,6 +57,7 @@ pub(super) struct FakeNode {
     pub(super) pointed: AtomicUsize,
     /// Off until a test sets it.
     pub(super) access: Arc<AccessControl>,
+    authorizer: Option<Authorizer>,
     /// Accepts snapshots while set; the bytes that have arrived of the last one.
     pub(super) snapshot: Arc<Mutex<Option<Vec<u8>>>>,
     limits: ServerLimits,
@@ -333,6 +335,10 @@ impl NodeService for FakeNode {
         Some(Arc::clone(&self.access))
     }
 
+    fn authorizer(&self) -> Option<Authorizer> {
+        self.authorizer.clone()
+    }
+
     fn watch(&self, request: Bytes, mut sink: Box<dyn WatchSink>) -> Result<()> {
         let watch = KvWatch::decode_bytes(request).map_err(|error| ClientError::malformed(error.to_string()))?;
         let state = lock(&self.map);
@@ -463,9 +469,20 @@ impl FakeServer {
 
     /// A server with TLS.
     pub(super) async fn secured(hello: watch::Receiver<Hello>, sink: PeerSink, tls: NodeTls) -> Self {
+        Self::guarded(hello, sink, tls, None).await
+    }
+
+    /// A server with TLS, whose program may decide on each request.
+    pub(super) async fn guarded(
+        hello: watch::Receiver<Hello>,
+        sink: PeerSink,
+        tls: NodeTls,
+        authorizer: Option<Authorizer>,
+    ) -> Self {
+        let node = Arc::new(FakeNode { authorizer, ..FakeNode::default() });
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        Self::serve(listener, address, Arc::default(), Peers::secured(hello, sink, tls)).await
+        Self::serve(listener, address, node, Peers::secured(hello, sink, tls)).await
     }
 
     async fn serve(listener: TcpListener, address: String, node: Arc<FakeNode>, peers: Peers) -> Self {

@@ -14,6 +14,7 @@ use super::clock::{HANG_GUARD, steadily, within};
 use super::fake::{FakeServer, facts, hello};
 use super::snapshots::offer;
 use crate::api::SnapshotAnswer;
+use crate::api::admission::{AccessVerdict, Authorizer};
 use crate::client::{Client, ClientOptions, Connection};
 use crate::peers::{PeerEvent, Peers};
 use crate::sync::lock;
@@ -139,6 +140,24 @@ async fn call(address: &str, tls: Option<ClientTls>) -> Result<(), String> {
     let client = client.map_err(|error| error.to_string())?;
     let status = steadily(client.status()).await;
     status.map(drop).map_err(|error| error.to_string())
+}
+
+#[tokio::test]
+async fn an_authorizer_sees_the_name_in_a_clients_certificate_and_is_not_asked_about_nodes() {
+    let files = Files::new();
+    files.write_pair("guest", files.clients.sign("guest", &[], Flaw::None));
+    let authorizer = Authorizer::new(|request| {
+        let name = request.common_name.unwrap_or_default();
+        AccessVerdict::allow_if(name == "client", name.to_owned())
+    });
+    let tls = files.node(true);
+    let server = FakeServer::guarded(hello(1), Arc::new(drop), tls.clone(), Some(authorizer)).await;
+    assert_eq!(call(&server.address, Some(files.client("client"))).await, Ok(()));
+    let refused = call(&server.address, Some(files.client("guest"))).await.unwrap_err();
+    assert!(refused.contains("permission denied for user guest"), "{refused}");
+    let deadline = tokio::time::Instant::now() + HANG_GUARD;
+    Connection::between_nodes(&server.address, &tls).status(deadline).await.unwrap();
+    server.stop().await;
 }
 
 /// What a node gets that opens a connection for frames with a client's certificate.

@@ -45,5 +45,5 @@ fn read(path: &Path) -> Result<AccessToken, Box<dyn std::error::Error>> {
     if !path.metadata()?.is_file() {
         return Err("it is not a regular file".into());
     }
-    Ok(AccessToken::parse(std::fs::read_to_string(path)?.trim_start_matches('\u{feff}'))?)
+    Ok(AccessToken::parse_any(&std::fs::read_to_string(path)?)?)
 }

@@ -87,7 +87,7 @@ fn failed(error: Error) -> RebuildError {
 }
 
 /// The state of an archive, loaded into a state machine in a working directory.
-struct Loaded {
+pub(super) struct Loaded {
     replayer: Replayer,
     node: NodeId,
     names: PartNames,
@@ -97,7 +97,7 @@ struct Loaded {
 }
 
 impl Loaded {
-    fn new(
+    pub(super) fn new(
         base: &mut Archive,
         open: impl FnOnce(&Path) -> Result<NodeStores, Error>,
         out: &Path,
@@ -131,6 +131,10 @@ impl Loaded {
         let mut replayer = Replayer::new(Arc::clone(&stores.machine), runtime, at, membership);
         replayer.needed_version = head.metadata.needed_version.unwrap_or(1);
         Ok(Self { replayer, node: head.node, names, _stores: stores, scratch })
+    }
+
+    pub(super) fn machine(&self) -> &dyn StateMachine {
+        &*self.replayer.machine
     }
 
     fn into_snapshot(self) -> Result<Box<dyn SnapshotSource>, Error> {

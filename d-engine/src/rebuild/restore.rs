@@ -6,6 +6,7 @@ use std::sync::Arc;
 use d_engine_core::{Error, KEY_VALUE_MACHINE, LogId, Member, MemberKind, Membership, UNNAMED_MACHINE};
 use tokio::runtime::Handle;
 
+use super::data_check::{DataCheck, read_data};
 use super::{Making, NodeStores, RebuildError, Revisions, abandon, blocking, claim};
 use crate::NodeId;
 use crate::apply::last_applied::install_snapshot;
@@ -29,6 +30,7 @@ pub struct Restore {
     members: Vec<(NodeId, String)>,
     name: String,
     access_off: bool,
+    allows_damage: bool,
     revisions: Revisions,
 }
 
@@ -42,6 +44,8 @@ pub struct NewCluster {
     pub at: LogId,
     /// What was done with the revisions.
     pub revisions: Revisions,
+    /// The snapshot is a directory, and the state machine has not confirmed its data; see [`DataCheck`].
+    pub is_unverified: bool,
 }
 
 impl Restore {
@@ -49,7 +53,7 @@ impl Restore {
     pub fn new(node: NodeId, members: impl IntoIterator<Item = (NodeId, impl Into<String>)>) -> Self {
         let mut members: Vec<_> = members.into_iter().map(|(node, address)| (node, address.into())).collect();
         members.sort();
-        Self { node, members, name: String::new(), access_off: false, revisions: Revisions::Keep }
+        Self { node, members, name: String::new(), access_off: false, allows_damage: false, revisions: Revisions::Keep }
     }
 
     /// Sets a name that distinguishes this cluster from others restored from the same archive with the same members.
@@ -65,6 +69,13 @@ impl Restore {
     #[must_use]
     pub fn access_off(mut self) -> Self {
         self.access_off = true;
+        self
+    }
+
+    /// Restores the archive even if the state machine finds damage in its data, to salvage what is readable.
+    #[must_use]
+    pub fn allow_damage(mut self) -> Self {
+        self.allows_damage = true;
         self
     }
 
@@ -226,6 +237,12 @@ fn fill(making: Making<'_>, mut archive: Archive, request: &Restore) -> Result<N
         }
         installed => installed.map_err(failed)?,
     }
+    let found = if record.metadata.is_directory { read_data(&**machine) } else { DataCheck::Verified };
+    if let DataCheck::Damaged(why) = &found
+        && !request.allows_damage
+    {
+        return Err(RebuildError::DamagedArchive { archive: archive.path().display().to_string(), why: why.clone() });
+    }
     let (cluster, revisions) = (making.membership.cluster, request.revisions.for_machine(&**machine));
     let mut at = record.at();
     if request.access_off || revisions != Revisions::Keep {
@@ -233,7 +250,7 @@ fn fill(making: Making<'_>, mut archive: Archive, request: &Restore) -> Result<N
         at = making.take_snapshot(&snapshots, at).map_err(failed)?;
     }
     making.finish(at, at.term, &names.state_machine).map_err(failed)?;
-    Ok(NewCluster { cluster, at, revisions })
+    Ok(NewCluster { cluster, at, revisions, is_unverified: found != DataCheck::Verified })
 }
 
 /// Copies the archive's snapshot into the new directory's snapshot store.

@@ -1,5 +1,6 @@
 //! Tells `status` and `doctor` why a node cannot start while it waits for a repair, for disk space or for its store.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use d_engine_api::{FailureKind, NodeService, NodeStatus};
@@ -25,6 +26,8 @@ pub struct RepairNotice(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     has_run: bool,
+    /// The builder has an authorizer, which the program's own copy of the configuration does not show.
+    has_authorizer: AtomicBool,
     /// Unset until the notice is first shown.
     failure: OnceLock<Arc<Mutex<(FailureKind, String)>>>,
     /// Dropping the sender stops the server.
@@ -35,6 +38,10 @@ impl RepairNotice {
     /// Creates the notice of a node that has run with this configuration, so that a backend's error is not a mistake in it.
     pub fn for_restart() -> Self {
         Self(Arc::new(Shared { has_run: true, ..Shared::default() }))
+    }
+
+    pub(crate) fn note_authorizer(&self, config: &NodeConfig) {
+        self.0.has_authorizer.fetch_or(config.unlisted.authorizer.is_some(), Ordering::Relaxed);
     }
 
     /// If waiting can cure `error`, returns the reason for the wait, and serves it unless the port is unavailable.
@@ -64,7 +71,7 @@ impl RepairNotice {
             ),
             _ => return None,
         };
-        let served = for_clients(config, kind, &why);
+        let served = for_clients(config, self.0.has_authorizer.load(Ordering::Relaxed), kind, &why);
         let failure = || (kind, served.clone());
         *lock(self.0.failure.get_or_init(|| Arc::new(Mutex::new(failure())))) = failure();
         self.resume(config).await;
@@ -113,9 +120,9 @@ impl RepairNotice {
 }
 
 /// A waiting node cannot authenticate anyone, so with access control it names only the kind of failure: `why` may quote data.
-fn for_clients(config: &NodeConfig, kind: FailureKind, why: &str) -> String {
+fn for_clients(config: &NodeConfig, has_authorizer: bool, kind: FailureKind, why: &str) -> String {
     let mut status = NodeStatus { failure: Some(why.to_owned()), ..NodeStatus::default() };
-    if AccessFloor::is_set_in(&config.node.data_dir) {
+    if has_authorizer || AccessFloor::is_set_in(&config.node.data_dir) {
         status = status.into_public(kind);
     }
     status.failure.unwrap_or_default()

@@ -32,8 +32,8 @@ use d_engine_core::{
 
 use super::sequence::Unpacker;
 use crate::util::fs::{create, io_error};
-pub(crate) use writer::check_place;
 pub use writer::{SaveOptions, save, write_to};
+pub(crate) use writer::{check_place, receive};
 
 const MAGIC: [u8; 8] = *b"dengarch";
 const END_MAGIC: [u8; 8] = *b"dengaend";

@@ -8,6 +8,7 @@ mod app_faults;
 mod app_handlers;
 mod app_laws;
 mod app_local;
+mod authorizer;
 mod availability;
 mod backend_options;
 mod backends;

@@ -1,5 +1,6 @@
 //! State machines with a database of their own: directory snapshots, local snapshots, and the flush before a purge.
 
+mod damage;
 mod hangs;
 mod tables;
 

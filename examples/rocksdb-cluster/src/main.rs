@@ -2,6 +2,7 @@
 //! is the `d-engine` command line for the document store.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "an example says what it does")]
 
+mod access;
 mod demo;
 
 use std::path::Path;
@@ -13,7 +14,15 @@ use documents::Documents;
 
 fn main() -> ExitCode {
     if std::env::args_os().len() > 1 {
-        return d_engine_cli::Cli::new().node(|node| node.open_state_machine(open)).run();
+        let cli = d_engine_cli::Cli::new().node(|node| node.open_state_machine(open));
+        return match access::Tokens::load(|name| std::env::var_os(name)) {
+            Ok(Some(tokens)) => cli.node(move |node| tokens.guard(node)).run(),
+            Ok(None) => cli.run(),
+            Err(why) => {
+                eprintln!("error: {why}");
+                ExitCode::from(2)
+            }
+        };
     }
     demos().inspect_err(|error| eprintln!("error: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }

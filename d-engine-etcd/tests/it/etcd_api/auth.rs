@@ -141,3 +141,41 @@ async fn rights_end_with_their_role_and_tokens_with_their_password() {
     }
     etcd.cluster.digests_agree().await.unwrap();
 }
+
+#[tokio::test]
+async fn a_programs_authorizer_guards_the_etcd_port() {
+    use d_engine::access::{AccessAction, AccessRequest, AccessVerdict};
+
+    let decide = |request: &AccessRequest<'_>| match (request.token, request.action) {
+        (None, _) => AccessVerdict::Unauthenticated,
+        (Some(token), AccessAction::Command(_) | AccessAction::Query(_)) => {
+            AccessVerdict::allow_if(token == "app", "user")
+        }
+        (Some(token), action) => AccessVerdict::allow_if(token == "admin" || action == AccessAction::Status, "user"),
+    };
+    let cluster = Cluster::builder(1).stores(move |node, _| Ok(node.authorize(decide))).start().await.unwrap();
+    let etcd = Etcd::of(cluster).await;
+    for (path, request, allowed) in [
+        ("kv/put", json!({"key": "YQ==", "value": "Yg=="}), "app"),
+        ("kv/range", json!({"key": "YQ=="}), "app"),
+        ("kv/range", json!({"key": "AA==", "range_end": "AA=="}), "app"),
+        ("kv/txn", json!({"success": [{"request_range": {"key": "YQ=="}}]}), "app"),
+        ("lease/grant", json!({"TTL": 600}), "app"),
+        ("lease/timetolive", json!({"ID": 1}), "app"),
+        ("auth/user/add", json!({"name": "root", "options": {"no_password": true}}), "admin"),
+        ("maintenance/defragment", json!({}), "admin"),
+    ] {
+        for token in ["", "guest", "app", "admin"] {
+            let response = etcd.post(token, path, &request.to_string()).await;
+            let expected = match token {
+                "" => Some("etcdserver: user name is empty"),
+                _ if token == allowed => None,
+                _ => Some("etcdserver: permission denied"),
+            };
+            assert_eq!(response["message"].as_str(), expected, "{path} as {token}");
+        }
+    }
+    assert!(etcd.watches("guest").await.create(watch_all(0)).await.canceled);
+    assert!(!etcd.watches("app").await.create(watch_all(0)).await.canceled);
+    assert!(!etcd.http("GET /metrics", "", "").await.contains("etcd_server_id"));
+}

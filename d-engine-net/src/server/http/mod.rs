@@ -41,8 +41,8 @@ pub(super) struct Http {
 pub(super) enum Allowed {
     /// Everything: the port was opened for callers without certificate and token.
     All,
-    /// What needs no token; the rest with one, while access control is on.
-    ByToken,
+    /// What needs no token; the rest with one, while access control is on. Holds the common name in the caller's certificate.
+    ByToken(Option<Arc<str>>),
     /// Whether the node is well, because its connection is refused for this reason.
     Health(Status),
 }
@@ -69,7 +69,11 @@ impl Http {
                 return Status::unimplemented(why).into_http();
             }
             let Some(info) = info(&head.extensions) else { return Response::default() };
-            let allowed = if info.identity == PeerIdentity::Node { Allowed::All } else { Allowed::ByToken };
+            let allowed = if info.identity == PeerIdentity::Node {
+                Allowed::All
+            } else {
+                Allowed::ByToken(info.common_name.clone())
+            };
             this.answer(&head, &allowed, &info.reader).await
         }
     }
@@ -111,10 +115,15 @@ impl Http {
             refused.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
             return refused;
         }
-        let caller = self.gate.caller(Proof::Token(token_in(&head.headers)), Some(from)).calling("http");
+        let common_name = if let Allowed::ByToken(name) = allowed { name.clone() } else { None };
+        let caller = self
+            .gate
+            .caller(Proof::Token(token_in(&head.headers)), Some(from))
+            .certified_as(common_name)
+            .calling("http");
         match (route, allowed) {
             (Some(route), _) if route.is_health => {}
-            (Some(_), Allowed::ByToken) => {
+            (Some(_), Allowed::ByToken(_)) => {
                 if let Err(error) = caller.check_locally(&[]).await {
                     return refuse_caller(&error, &head.headers);
                 }

@@ -131,7 +131,7 @@ async fn cluster(node: &dyn NodeService, caller: &Caller) -> Response<Bytes> {
 
 /// A page can be reachable where the data is not, so it shows the details only after a login, even while access control is off.
 fn shown_to(caller: &Caller, report: NodeReport) -> NodeReport {
-    caller.redact(if caller.user().is_some() { report } else { report.into_public() })
+    caller.redact(if caller.is_authenticated() { report } else { report.into_public() })
 }
 
 fn metrics(node: &dyn NodeService) -> Response<Bytes> {

@@ -68,13 +68,14 @@ async fn serve_client(listener: &Listener, mut place: Option<UndecidedPlace>, cl
     let objection = objection.map(lasting_refusal).or(admitted.as_ref().err().map(|why| refusal(why)));
     let reader = shared.limits.readers.connect(from);
     let mut stream = ClientStream::new(stream, wire, begun, identity, reader, admitted.unwrap_or_default());
+    stream.common_name = common_name;
     if matches!(listener.serves, Serves::Protocol(_)) {
         stream.accept_any_authority();
     }
     let refusing = match (objection, wire) {
         (None, _) => {
             drop(place);
-            return answer(listener, stream, wire, common_name).await;
+            return answer(listener, stream, wire).await;
         }
         // The client falls back to gRPC, which reports the reason.
         (Some(_), Wire::Framed) => return,
@@ -88,7 +89,7 @@ async fn serve_client(listener: &Listener, mut place: Option<UndecidedPlace>, cl
 }
 
 /// Answers the requests of an admitted client.
-fn answer(listener: &Listener, stream: ClientStream, wire: Wire, common_name: Option<Arc<str>>) -> BoxFuture<'_, ()> {
+fn answer(listener: &Listener, stream: ClientStream, wire: Wire) -> BoxFuture<'_, ()> {
     let (shared, info) = (&listener.shared, stream.info());
     match (&listener.serves, wire) {
         (Serves::Node { services, .. }, Wire::Framed) => {
@@ -102,11 +103,10 @@ fn answer(listener: &Listener, stream: ClientStream, wire: Wire, common_name: Op
             };
             http2::serve(shared, stream, HTTP2_FRAME_LEN, services::is_short, answer).boxed()
         }
-        (Serves::Node { .. }, Wire::Http1) => endpoints(shared, stream, Allowed::ByToken).boxed(),
+        (Serves::Node { .. }, Wire::Http1) => endpoints(shared, stream, Allowed::ByToken(info.common_name)).boxed(),
         (Serves::Http, _) => endpoints(shared, stream, Allowed::All).boxed(),
         (Serves::Protocol(protocol), _) => {
-            let client =
-                Arc::new(PortClient { shared: Arc::clone(shared), protocol: Arc::clone(protocol), info, common_name });
+            let client = Arc::new(PortClient { shared: Arc::clone(shared), protocol: Arc::clone(protocol), info });
             let answer = move |request| Arc::clone(&client).answer(request);
             match wire {
                 Wire::Http2 => {

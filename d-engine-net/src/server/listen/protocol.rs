@@ -109,13 +109,12 @@ pub struct PortClient {
     pub(super) shared: Arc<Shared>,
     pub(super) protocol: Arc<dyn Protocol>,
     pub(super) info: PeerInfo,
-    pub(super) common_name: Option<Arc<str>>,
 }
 
 impl PortClient {
     /// Returns the caller of a request that this client sends with `proof`.
     pub fn caller(&self, proof: Proof) -> Caller {
-        self.shared.gate.caller(proof, Some(self.address()))
+        self.shared.gate.caller(proof, Some(self.address())).certified_as(self.common_name())
     }
 
     /// The client's address.
@@ -125,7 +124,7 @@ impl PortClient {
 
     /// The common name in its certificate.
     pub fn common_name(&self) -> Option<Arc<str>> {
-        self.common_name.clone()
+        self.info.common_name.clone()
     }
 
     /// Counts one watch until the result is dropped.

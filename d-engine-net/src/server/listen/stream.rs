@@ -34,6 +34,8 @@ pub(crate) struct ClientStream {
     /// What was read before, and is read again.
     begun: Bytes,
     identity: PeerIdentity,
+    /// The common name in the client's verified certificate.
+    pub(super) common_name: Option<Arc<str>>,
     /// `None`: the client names one address, or speaks HTTP/1.1.
     scanner: Option<Box<Scanner>>,
     /// `None`: the client does not speak HTTP/2.
@@ -78,6 +80,7 @@ impl ClientStream {
             socket,
             begun,
             identity,
+            common_name: None,
             reader,
             turn: 0,
             turn_end: None,
@@ -116,7 +119,12 @@ impl ClientStream {
     /// Describes the connection to the services.
     pub(crate) fn info(&self) -> PeerInfo {
         let address = Some(self.reader.address()).filter(|address| !address.ip().is_unspecified());
-        PeerInfo { address, identity: self.identity, reader: Arc::clone(&self.reader) }
+        PeerInfo {
+            address,
+            identity: self.identity,
+            common_name: self.common_name.clone(),
+            reader: Arc::clone(&self.reader),
+        }
     }
 
     /// Reads one byte ahead, and fails if the client has closed its side.

@@ -15,7 +15,7 @@ pub enum AccessError {
     NoToken,
     /// The token is not valid for any user, or has been replaced or has expired.
     WrongToken {
-        /// The user named in the token, or empty if the token is malformed.
+        /// The user named in the token, or empty if the token is malformed or a program's authorizer has refused it.
         user: String,
     },
     /// The user lacks the required permission.
@@ -26,7 +26,7 @@ pub enum AccessError {
         needed: String,
         /// The permissions that the user has.
         has: String,
-        /// The command that grants the missing permission.
+        /// The command that grants the missing permission, or empty if a program's authorizer withholds it.
         grant: String,
     },
     /// Only cluster nodes may make this request.
@@ -128,8 +128,8 @@ impl AccessError {
                     .to_owned()
             }
             Self::WrongToken { user } if user.is_empty() => {
-                "the token is malformed: expected a user name, a dot and 64 hexadecimal digits; use the token \
-                 exactly as `d-engine access` printed it"
+                "the token was not recognized; use it exactly as it was issued for this cluster. A token from \
+                 `d-engine access` is a user name, a dot and 64 hexadecimal digits"
                     .to_owned()
             }
             Self::WrongToken { user } => format!(
@@ -167,8 +167,9 @@ impl AccessError {
     pub fn remedy(&self) -> Option<String> {
         let command = |rest: &str| Some(format!("d-engine access {rest}"));
         match self {
-            Self::Denied { grant, .. } => Some(grant.clone()),
-            Self::NoToken => command("token NAME"),
+            Self::Denied { grant, .. } => (!grant.is_empty()).then(|| grant.clone()),
+            // A program's authorizer issues its own tokens.
+            Self::NoToken => None,
             Self::WrongToken { user } if !user.is_empty() => Some(access_command("token", user, "")),
             Self::LastAdmin { .. } => command("grant NAME --admin"),
             Self::RoleExists { .. } | Self::RoleNotFound { .. } | Self::RoleNotAssigned { .. } => None,

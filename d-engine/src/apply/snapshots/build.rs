@@ -12,7 +12,7 @@ use super::{Label, Snapshots};
 use crate::apply::last_applied::{generate_snapshot, lags, stands_for};
 use crate::apply::state_files::{StateFiles, has_only_a_store};
 use crate::apply::{ApplyJob, ApplyQueue};
-use crate::damage::is_disk_full;
+use crate::damage::{Damage, is_disk_full};
 use crate::event_loop::EventLoop;
 use crate::host::memory;
 use crate::snapshots::store::building::{Wanted, Written};
@@ -285,7 +285,11 @@ impl Worker {
             Captured::Written(written) => written,
         };
         self.note(Step::Syncing);
-        let record = store.seal(*at, configuration, written, &mut &*self)?;
+        let record = store.seal(*at, configuration, written, &mut &*self).map_err(|error| match error {
+            // Only the state machine can tell that its state is damaged.
+            Error::Corrupt { place, .. } => Error::backend(place),
+            other => other,
+        })?;
         // The built-in state machine has flushed its store to link it.
         let is_linked_store = written.wanted == Wanted::Local && has_only_a_store(&*self.machine);
         // After the seal, so that a flush that fills the disk cannot prevent the purge.
@@ -332,7 +336,12 @@ impl Worker {
             && let Some(events) = self.events.upgrade()
         {
             self.files.note_failure();
-            events.report_storage_error(error, format!("cannot flush the state machine: {error}"));
+            let why = format!("cannot flush the state machine: {error}");
+            match error {
+                // The next start reads the state again before it repairs anything.
+                Error::Corrupt { .. } => events.report_damage(Damage::State, why),
+                _ => events.report_storage_error(error, why),
+            }
         }
         flushed
     }

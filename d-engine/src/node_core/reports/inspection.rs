@@ -33,7 +33,7 @@ impl NodeCore {
             let snapshot_bytes = self.snapshots.newest().map_or(0, |record| record.metadata.size);
             found.settings.snapshot_entries =
                 self.config.snapshot.entries_after(snapshot_bytes, self.config.scales_snapshot_entries());
-            found.access_control = self.access_control().is_some_and(|control| control.version() != 0);
+            found.access_control = self.restricts_clients();
             for listener in self.listeners.all() {
                 let advertised = self.config.advertised_for(&listener.status().name);
                 found.certificate_notices.extend(listener.certificate_notices(&advertised));

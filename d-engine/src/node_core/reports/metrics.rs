@@ -115,7 +115,7 @@ impl NodeCore {
                 sizes.report(reporter);
             }
             self.transport.report_metrics(reporter);
-            self.listeners.report(reporter, self.access_control().is_some_and(|control| control.version() != 0));
+            self.listeners.report(reporter, self.restricts_clients());
         }
         reporter.end_round();
         report_process();

@@ -108,7 +108,7 @@ impl NodeCore {
     pub(crate) fn stopped_because(&self, why: String) -> String {
         let role = role(self.view.status().role).to_owned();
         let mut status = NodeStatus { role, failure: Some(why), ..NodeStatus::default() };
-        if self.access_control().is_some_and(|control| control.version() != 0) {
+        if self.restricts_clients() {
             status = status.into_public(self.events.fatal_failure());
         }
         format!("node {} has stopped: {}", self.id(), status.failure.unwrap_or_default())

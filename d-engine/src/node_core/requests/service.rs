@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use d_engine_api::admission::{AccessState, Forward};
+use d_engine_api::admission::{AccessState, Authorizer, Forward};
 use d_engine_api::{
     ClientError, ClusterView, NodeReport, NodeService, NodeStatus, Operated, Operation, ReadMode, Reply, Result,
     ServerLimits, SnapshotAnswer, SnapshotOffer, SnapshotSource,
@@ -89,6 +89,10 @@ impl NodeService for Service {
 
     fn access_control(&self) -> Option<Arc<AccessControl>> {
         self.node().ok()?.access_control()
+    }
+
+    fn authorizer(&self) -> Option<Authorizer> {
+        self.node().ok()?.config.unlisted.authorizer.clone()
     }
 
     fn access_state(&self) -> AccessState {

@@ -90,7 +90,8 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
 
     node.spawn(checks::conduct_checks(weak()));
     node.spawn(checks::stop_reads_if_diverged(weak()));
-    node.spawn(repair_stop::watch_unreadable_state(weak()));
+    node.spawn(repair_stop::watch_unreadable_state(weak(), repair_stop::Reader::Check));
+    node.spawn(repair_stop::watch_unreadable_state(weak(), repair_stop::Reader::Snapshot));
     node.spawn(repair_stop::retry_marker(Arc::clone(&node.view), Arc::clone(&node.events)));
     if config.repair.check_interval_ms > 0 {
         node.spawn(checks::check_copies(weak(), Duration::from_millis(config.repair.check_interval_ms)));

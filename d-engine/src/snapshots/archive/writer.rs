@@ -38,6 +38,9 @@ impl SaveOptions {
 /// `progress` is called with the number of bytes received so far and the total. The archive is written to a temporary file, fsynced, read
 /// back and verified, and only then renamed to `path`. It is durable when this returns.
 ///
+/// That verifies the bytes, not their meaning. A snapshot of hard links shares any damage to the database's files, so pass such an
+/// archive to [`check_archive`](crate::recovery::check_archive).
+///
 /// # Errors
 /// Returns `Invalid` if the file exists and `options` does not allow overwriting it, `Corrupt` if the data does not match the snapshot's
 /// size or checksum, `Backend` if `source` fails, and `Io` or `NoSpace` if the file cannot be written.
@@ -46,12 +49,22 @@ impl SaveOptions {
 /// Dropping the future never leaves a partial archive at `path`. If all data has already been received, the complete archive may still be
 /// saved.
 pub async fn save(
-    mut source: Box<dyn SnapshotSource>,
+    source: Box<dyn SnapshotSource>,
     path: impl Into<PathBuf>,
     options: SaveOptions,
-    mut progress: impl FnMut(u64, u64),
+    progress: impl FnMut(u64, u64),
 ) -> Result<Archive> {
-    let path = path.into();
+    let writer = receive(source, path.into(), options, progress).await?;
+    blocking(move || writer.finish()).await
+}
+
+/// Writes the snapshot from `source` to an unfinished archive.
+pub(crate) async fn receive(
+    mut source: Box<dyn SnapshotSource>,
+    path: PathBuf,
+    options: SaveOptions,
+    mut progress: impl FnMut(u64, u64),
+) -> Result<ArchiveWriter> {
     let head = head_of(&*source);
     let total = head.metadata.size;
     let mut writer = blocking(move || ArchiveWriter::create(path, &head, options)).await?;
@@ -61,7 +74,7 @@ pub async fn save(
         writer = blocking(move || writer.write(&chunk).map(|()| writer)).await?;
         progress(done, total);
     }
-    blocking(move || writer.finish()).await
+    Ok(writer)
 }
 
 /// Streams the snapshot from `source` as an archive to `output`, such as a pipe, and returns the archive's header and checksum.
@@ -117,7 +130,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + '
 }
 
 /// An archive that is being written. Dropped unfinished, it leaves nothing.
-pub(super) struct ArchiveWriter {
+pub(crate) struct ArchiveWriter {
     path: PathBuf,
     unfinished: PathBuf,
     /// Away once it is finished.
@@ -147,7 +160,13 @@ impl ArchiveWriter {
     }
 
     /// Seals, syncs, verifies and names it.
-    pub(super) fn finish(mut self) -> Result<Archive> {
+    pub(super) fn finish(self) -> Result<Archive> {
+        self.finish_unless(|_| false)
+    }
+
+    /// Like [`finish`](Self::finish). A damaged archive may be the last copy of its data, so it is kept, but under a name of its own
+    /// that replaces no file.
+    pub(crate) fn finish_unless(mut self, is_damaged: impl FnOnce(&mut Archive) -> bool) -> Result<Archive> {
         let output = self.output.take().ok_or_else(|| Error::invalid("the archive is already finished"))?;
         let (mut output, checksum) = output.finish();
         let failed = |doing| io_error(doing, &self.unfinished);
@@ -157,7 +176,11 @@ impl ArchiveWriter {
         // On Windows, a lock also blocks reads through other handles.
         #[cfg(windows)]
         drop(file);
-        let archive = Archive::open(&self.unfinished)?;
+        let mut archive = Archive::open(&self.unfinished)?;
+        if is_damaged(&mut archive) {
+            self.path.as_mut_os_string().push(format!(".damaged-{}", archive.head.saved_ms));
+            self.replace = false;
+        }
         if self.replace {
             fs::rename(&self.unfinished, &self.path).map_err(io_error("renaming the archive to", &self.path))?;
             sync_dir(parent(&self.path))?;

@@ -122,6 +122,11 @@ impl SnapshotStore {
 
     /// Notes why a build has failed; `None`: it has succeeded.
     pub(crate) fn note_failure(&self, error: Option<&Error>) {
+        if let Some(damage @ Error::Corrupt { .. }) = error {
+            self.corrupt_builds().send_modify(|seen| {
+                *seen = Some((seen.as_ref().map_or(1, |(count, _)| count + 1), damage.to_string()));
+            });
+        }
         let why = error.map(Error::to_string);
         let mut shelf = lock(&self.shelf);
         shelf.failure = why;

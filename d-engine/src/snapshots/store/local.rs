@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use d_engine_core::snapshot::local::{Sizes, measure};
+use tokio::sync::watch;
 
 use super::SnapshotStore;
 use super::check::shares_files;
@@ -26,6 +27,7 @@ pub(crate) const RESUME_PERIOD: Duration = Duration::from_secs(10 * 60);
 pub(super) struct Demand {
     guards: Arc<()>,
     is_state_damaged: AtomicBool,
+    corrupt_builds: watch::Sender<Option<(u64, String)>>,
     unfinished_transfers: Arc<()>,
     keeps_no_copy: AtomicBool,
     /// The last applied index when a custom state was last seen to shrink.
@@ -45,6 +47,12 @@ impl SnapshotStore {
     /// While the state is damaged, no local snapshot is taken, because it would replace a snapshot that may be intact.
     pub(crate) fn note_damaged_state(&self, is_damaged: bool) {
         self.demand.is_state_damaged.store(is_damaged, Ordering::Relaxed);
+    }
+
+    /// The number of builds that have failed with `Corrupt`, and the last error. Only a portable snapshot disproves them, because a
+    /// local one does not read the state.
+    pub(crate) fn corrupt_builds(&self) -> &watch::Sender<Option<(u64, String)>> {
+        &self.demand.corrupt_builds
     }
 
     pub(super) fn is_state_damaged(&self) -> bool {

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use d_engine::state_machine::{Bytes, SnapshotChecksum, SnapshotView, async_trait};
+use d_engine::storage::Scrubber;
 use d_engine::{Entry, Error, LogId, Result, SnapshotMetadata, StateMachine};
 
 /// Configures and observes the databases of a test.
@@ -15,6 +16,12 @@ pub(super) struct Control {
     pub(super) is_durable: bool,
     pub(super) has_checkpoints: bool,
     pub(super) has_endless_view: bool,
+    /// Whether a scrub reads the tables, and so finds one that ends with `!`.
+    pub(super) scrubs: bool,
+    /// The same for a snapshot.
+    pub(super) checks_snapshots: bool,
+    /// The number of next snapshots that fail with `Corrupt` although the tables are intact.
+    pub(super) passing_faults: AtomicUsize,
     pub(super) fails_flushes: AtomicBool,
     /// Held to stall flushes.
     pub(super) flush_gate: tokio::sync::Mutex<()>,
@@ -43,6 +50,17 @@ impl Tables {
         let path = self.dir.join(format!("{:09}", at.index));
         if !path.exists() {
             fs::write(path, format!("{} {} {text:1000}", at.term, at.index))?;
+        }
+        Ok(())
+    }
+
+    fn read_tables(&self, scrubber: &mut dyn Scrubber) -> Result<()> {
+        for entry in fs::read_dir(&self.dir)?.flatten() {
+            let table = fs::read(entry.path())?;
+            if table.ends_with(b"!") {
+                return Err(Error::corrupt("a table is rotten"));
+            }
+            scrubber.pace(table.len())?;
         }
         Ok(())
     }
@@ -114,7 +132,16 @@ impl StateMachine for Tables {
         self.control.snapshots.fetch_add(1, SeqCst);
         Ok(self.control.has_endless_view.then(|| Box::new(Endless(self.last_applied())) as _))
     }
+    fn scrub(&self, scrubber: &mut dyn Scrubber) -> Result<()> {
+        if self.control.scrubs { self.read_tables(scrubber) } else { Ok(()) }
+    }
     async fn generate_snapshot_data(&self, dir: PathBuf, _: LogId) -> Result<SnapshotChecksum> {
+        if self.control.passing_faults.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok() {
+            return Err(Error::corrupt("a read has failed"));
+        }
+        if self.control.checks_snapshots {
+            self.read_tables(&mut ())?;
+        }
         self.link_into(&dir)
     }
     async fn apply_snapshot_from_file(&self, _: &SnapshotMetadata, path: PathBuf) -> Result<()> {

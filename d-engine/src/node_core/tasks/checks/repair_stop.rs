@@ -6,6 +6,7 @@ use std::time::Duration;
 use d_engine_api::NodeReport;
 use d_engine_core::Member;
 use futures_util::future::join_all;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::is_majority;
@@ -115,19 +116,59 @@ fn local_obstacle(config: &NodeConfig, view: &View, damage: Damage, why: &str) -
         .then(|| format!("the disk has no room for a second copy of the data. {}", space_advice(dir)))
 }
 
-/// Has the state checked again after a check could not read it, and stops the node if the damage lasts.
-pub(crate) async fn watch_unreadable_state(node: Weak<NodeCore>) {
+/// A background job that reads the whole state, and so can meet damage.
+#[derive(Clone, Copy)]
+pub(crate) enum Reader {
+    Check,
+    Snapshot,
+}
+
+impl Reader {
+    /// Its last failure on damaged data, with a number that grows with each failure.
+    fn failures(self, node: &NodeCore) -> watch::Receiver<Option<(u64, String)>> {
+        match self {
+            Self::Check => node.view.unreadable_state.subscribe(),
+            Self::Snapshot => node.snapshots.corrupt_builds().subscribe(),
+        }
+    }
+
+    async fn read_again(self, node: &Arc<NodeCore>) {
+        match self {
+            // Whatever the verdict, only this replica's measurement matters.
+            Self::Check => drop(node.verify().await),
+            Self::Snapshot => {
+                let _portable = node.snapshots.demand_portable();
+                if node.take_snapshot().await.is_ok() {
+                    node.snapshots.corrupt_builds().send_replace(None);
+                }
+            }
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Check => "a consistency check",
+            Self::Snapshot => "a snapshot",
+        }
+    }
+}
+
+/// Has `reader` read the state again after it could not, and stops the node if the damage lasts.
+pub(crate) async fn watch_unreadable_state(node: Weak<NodeCore>, reader: Reader) {
     let Some(view) = node.upgrade().map(|node| Arc::clone(&node.view)) else { return };
-    while view.unreadable_state.subscribe().wait_for(Option::is_some).await.is_ok() {
+    let Some(mut failures) = node.upgrade().map(|node| reader.failures(&node)) else { return };
+    while failures.wait_for(Option::is_some).await.is_ok() {
         let (mut pause, mut reported) = (REREAD_INTERVAL, None);
-        while let Some((seen_at, _)) = view.unreadable_state() {
+        let last_failure = || failures.borrow().clone();
+        while last_failure().is_some() {
             sleep(pause).await;
             pause = RETRY_MAX.min(pause * 2);
             let Some(node) = node.upgrade().filter(|node| node.check_serves().is_ok()) else { return };
-            // Whatever the verdict, only this replica's measurement matters.
-            let _ = node.verify().await;
-            if let Some((_, error)) = view.unreadable_state().filter(|(index, _)| *index > seen_at) {
-                let why = format!("a consistency check cannot read the state: {error}");
+            // A failure during the pause may belong to the same passing fault.
+            let Some((seen, _)) = last_failure() else { break };
+            reader.read_again(&node).await;
+            if let Some((_, error)) = last_failure().filter(|(number, _)| *number > seen) {
+                let why = format!("{} cannot read the state: {error}", reader.name());
                 let remedy = node.stop_for_repair(Damage::State, why.clone(), Rebuild::Unverified).await;
                 reported = Some(format!("{why}. {remedy}"));
                 view.note_damage(reported.clone());

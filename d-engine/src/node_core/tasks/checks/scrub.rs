@@ -122,6 +122,7 @@ impl Scrub {
         if state.is_none()
             && self.skipped.is_none()
             && node.view.unreadable_state().is_none()
+            && node.snapshots.corrupt_builds().borrow().is_none()
             && let Err(error) = node.events.journal().cancel_rebuild()
         {
             tracing::warn!(node = node.id(), %error, "cannot remove the marker of damage that has passed");
