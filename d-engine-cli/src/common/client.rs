@@ -79,8 +79,13 @@ impl ClientArguments {
             (None, Some(token)) => (TOKEN.to_owned(), token.to_string_lossy().into_owned()),
             (None, None) => return Ok(None),
         };
-        let token = AccessToken::parse_any(&text)
-            .map_err(|error| Failure::usage(format!("{name}: {error}")).next(NEW_TOKEN))?;
+        // A name, a dot and too few digits are a truncated token of the built-in store, and not a program's own format.
+        let is_truncated = text
+            .trim()
+            .rsplit_once('.')
+            .is_some_and(|(_, secret)| secret.len() < 64 && secret.bytes().all(|byte| byte.is_ascii_hexdigit()));
+        let parsed = if is_truncated { AccessToken::parse(&text) } else { AccessToken::parse_any(&text) };
+        let token = parsed.map_err(|error| Failure::usage(format!("{name}: {error}")).next(NEW_TOKEN))?;
         Ok(Some(token))
     }
 
