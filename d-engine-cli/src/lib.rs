@@ -126,6 +126,7 @@ enum Command {
     #[command(subcommand)]
     Backup(backup::Backup),
     Recover(archives::recover::Recover),
+    Adopt(archives::adopt::Adopt),
     Config(serve::config::ConfigArguments),
     #[command(subcommand)]
     Certs(certs::Certs),
@@ -234,6 +235,7 @@ fn run(command: Command) -> Pin<Box<dyn Future<Output = Result<(), Failure>>>> {
         Command::Snapshot(command) => Box::pin(archives::snapshot(command)),
         Command::Backup(command) => Box::pin(backup::backup(command)),
         Command::Recover(arguments) => Box::pin(archives::recover::recover(arguments)),
+        Command::Adopt(arguments) => Box::pin(archives::adopt::adopt(arguments)),
         Command::Up(arguments) => Box::pin(local::up::up(arguments)),
         Command::Demo(arguments) => Box::pin(local::demo::demo(arguments)),
         Command::Bench(arguments) => Box::pin(bench::bench(arguments)),

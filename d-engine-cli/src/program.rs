@@ -14,7 +14,7 @@ static RUNNING: OnceLock<Cli> = OnceLock::new();
 
 /// The `d-engine` command line, extended with your backend, application or state machine.
 ///
-/// Every command that opens a data directory uses them: `serve`, `up`, `recover`, `snapshot`, `backup`, `log` and `doctor`.
+/// Every command that opens a data directory uses them: `serve`, `up`, `recover`, `adopt`, `snapshot`, `backup`, `log` and `doctor`.
 #[must_use = "call run() to execute the command line"]
 pub struct Cli {
     name: String,

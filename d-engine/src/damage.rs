@@ -242,8 +242,13 @@ pub(crate) fn unless_panic<T>(path: &Path, read: impl FnOnce() -> Result<T>) -> 
 
 /// Logs that a repair has reached `step`. In a debug build, fault tests can make the process exit there.
 pub(crate) fn reached(step: &str) {
-    const KILLED: i32 = 137;
     tracing::warn!("repair step: {step}");
+    crash_point(step);
+}
+
+/// In a debug build, exits the process without any cleanup if a fault test has selected `step`.
+pub(crate) fn crash_point(step: &str) {
+    const KILLED: i32 = 137;
     if cfg!(debug_assertions) && std::env::var_os("D_ENGINE_TEST_ABORT_AT").is_some_and(|at| at == step) {
         std::process::exit(KILLED);
     }

@@ -99,7 +99,8 @@ pub enum StartupError {
     #[error(
         "{path} has unknown contents ({found}), which may belong to another storage engine or program; choose another \
          data directory, or run the program that created this one. To use it with the \"{backend}\" storage engine \
-         anyway, write {backend} into the directory's ENGINE file"
+         anyway, write {backend} into the directory's ENGINE file{}",
+        how_to_adopt(.found)
     )]
     UnknownContents {
         /// The data directory.
@@ -249,6 +250,16 @@ fn remedy(doing: &str, source: &d_engine_core::Error) -> String {
             STORAGE_REMEDY.to_string()
         }
         _ => String::new(),
+    }
+}
+
+/// The advice for unknown contents that were `found` where a custom state machine keeps its files.
+fn how_to_adopt(found: &str) -> &'static str {
+    if std::path::Path::new(found).starts_with(crate::file_names::STATE) {
+        ". If this is an existing database, do neither: run the `adopt` command (recovery::adopt) on one node, and start \
+         the others with empty directories"
+    } else {
+        ""
     }
 }
 

@@ -337,13 +337,13 @@ pub mod storage {
     pub use d_engine_core::{foreign_text, space};
 }
 
-/// Disaster recovery: create a new cluster from an archive, or from a surviving data directory after quorum is lost.
+/// Create a new cluster from an archive, from a surviving data directory after quorum is lost, or from an existing database.
 pub mod recovery {
     pub use crate::data_dir::seal::is_sealed;
     pub use crate::data_dir::volume::copy_store;
     pub use crate::rebuild::{DataCheck, check_archive, save_checked};
     pub use crate::rebuild::{
-        NewCluster, NodeStores, RebuildError, Recovered, Restore, Revisions, SalvageOptions, Salvaged, Survivor,
+        NewCluster, NodeStores, RebuildError, Recovered, Restore, Revisions, SalvageOptions, Salvaged, Survivor, adopt,
         replay, restore, state_digest,
     };
     pub use crate::repair::open_repaired;

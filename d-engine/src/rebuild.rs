@@ -1,10 +1,11 @@
-//! Disaster recovery: restores a data directory from an archive, or makes a single-node cluster from a surviving directory.
+//! Creates a new cluster from an archive, a surviving data directory or an existing database.
 //!
-//! Both produce a directory that looks like one whose log was purged up to its snapshot. The state machine holds the
+//! All three produce a directory that looks like one whose log was purged up to its snapshot. The state machine holds the
 //! snapshot's state, the snapshot is in the engine's store with the new membership, and the log starts after it. The
 //! hard state is written last and belongs to the new cluster. That cluster has a new id, so it rejects nodes of the old
 //! one.
 
+mod adopt;
 mod data_check;
 mod recover;
 mod replace;
@@ -24,6 +25,7 @@ use tokio::runtime::Handle;
 
 use crate::apply::last_applied::{generate_snapshot, with_term};
 use crate::backend::Storage;
+use crate::damage::crash_point;
 use crate::data_dir::machine_name;
 use crate::data_dir::restore_marker::{self, RESTORING};
 use crate::data_dir::volume::{self, STORES};
@@ -32,6 +34,7 @@ use crate::remote::{Created, Remote};
 use crate::snapshots::store::{Configuration, Record, SnapshotStore};
 use crate::util::fs::{entries, make_dir_all};
 use crate::{NodeBuilder, NodeId, SharedStateMachine, SnapshotSection, StartupError};
+pub use adopt::adopt;
 pub use data_check::{DataCheck, check_archive, save_checked};
 pub use recover::{Recovered, SalvageOptions, Salvaged, Survivor};
 pub use replay::{replay, state_digest};
@@ -149,7 +152,11 @@ impl NodeBuilder {
     ///
     /// # Errors
     /// Fails if the directory is in use, is corrupt or was created with a different backend, or if the backend is not available.
-    pub fn into_stores(mut self) -> Result<NodeStores, Error> {
+    pub fn into_stores(self) -> Result<NodeStores, Error> {
+        Ok(self.open_stores()?)
+    }
+
+    fn open_stores(mut self) -> Result<NodeStores, StartupError> {
         self.parts.check_consistent(&self.config)?;
         self.parts.open_missing(&self.config, false)?;
         let remote = self.parts.remote.take();
@@ -161,7 +168,7 @@ impl NodeBuilder {
 /// Opens the stores of a data directory. Called again for another directory by a recovery.
 pub(crate) type OpenStores = dyn Fn(&Path) -> Result<NodeStores, Error> + Send + Sync;
 
-/// An error from a restore or a recovery. Existing data is preserved.
+/// An error from a restore, a recovery or an adoption. Existing data is preserved.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RebuildError {
@@ -273,6 +280,14 @@ pub enum RebuildError {
         /// What reopening the stores has found.
         source: Error,
     },
+    /// The directory holds no database that [`adopt`](adopt()) can make a cluster from.
+    #[error("cannot adopt a database in {dir}: {why}")]
+    NotAdoptable {
+        /// The data directory.
+        dir: String,
+        /// The reason, and the next step.
+        why: String,
+    },
 }
 
 impl RebuildError {
@@ -365,6 +380,7 @@ impl Making<'_> {
         machine.flush()?;
         self.runtime.block_on(log.purge(at))?;
         self.runtime.block_on(log.flush())?;
+        crash_point("new-log");
         let (purged, last, applied) = (log.purged(), log.last_index(), with_term(&**machine, at));
         if (purged, last, applied) != (at, at.index, at) {
             return Err(Error::invalid(format!(
@@ -376,6 +392,7 @@ impl Making<'_> {
         let incarnation = member.ok_or_else(|| Error::invalid("the node is not a member"))?.incarnation;
         let identity = Identity::unformed(self.node, incarnation).form(self.membership.cluster);
         machine_name::record(self.dir, machine_name)?;
+        crash_point("new-name");
         meta.save_hard_state(&HardState::new(term.max(at.term), None, Some(identity)))?;
         meta.flush()?;
         machine.stop()

@@ -1,4 +1,5 @@
-//! Power cuts under load, and during a save, restore or recovery, on a file system that really loses unsynced data.
+//! Power cuts under load, and during a save, restore, recovery or adoption, on a file system that really loses unsynced data.
+//! An adoption is also killed at each of its steps.
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "helpers of tests")]
 #![cfg(all(feature = "embedded", feature = "test-suite"))]
 
@@ -11,9 +12,11 @@ use std::time::{Duration, Instant};
 
 use d_engine::archive::{Archive, SaveOptions, save};
 use d_engine::config::Engine;
+use d_engine::recovery::adopt;
 use d_engine::{
-    Ext4, LocalRouter, Node, NodeConfig, Restore, SnapshotSource, StartupError, Survivor, file_stores, restore,
+    Ext4, LocalRouter, LogId, Node, NodeConfig, Restore, SnapshotSource, StartupError, Survivor, file_stores, restore,
 };
+use support::rows::{Content, Form, PLAIN, count_on};
 use support::{eventually, on_files, ready};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -207,6 +210,110 @@ async fn a_recovery_that_loses_power_leaves_the_old_directory_or_the_new_one() {
     }
     eprintln!("{CUTS} power cuts: {replaced} between the two, {new} new");
     assert!(new > 0, "no recovery came to its end");
+}
+
+/// The state machines that are adopted, each with the position of its database.
+const ADOPTED: [(Form, LogId); 4] = [
+    (PLAIN, LogId { term: 0, index: 0 }),
+    (PLAIN, LogId { term: 3, index: 5000 }),
+    (Form { is_assignable: true, ..PLAIN }, LogId { term: 0, index: 0 }),
+    (Form { is_durable: false, ..PLAIN }, LogId { term: 3, index: 5000 }),
+];
+
+/// Checks that an interrupted adoption has left all `count` rows and no node that starts too early, and that it can be finished.
+async fn finish_adoption(form: Form, dir: &Path, count: usize) {
+    let builder = || form.builder(NodeConfig::new(1, dir));
+    assert_eq!(Content::load(&dir.join("state")).unwrap().rows, Content::new(LogId::default(), count).rows, "{dir:?}");
+    if dir.join("ADOPTING").exists() {
+        let refusal = builder().start().await.unwrap_err().to_string();
+        assert!(refusal.contains("`adopt`"), "{dir:?}: {refusal}");
+    }
+    let made = adopt(builder()).await.unwrap_or_else(|error| panic!("{dir:?}: {error}"));
+    let node = ready(builder()).await;
+    node.propose("new").await.unwrap();
+    let status = node.status();
+    assert_eq!((status.cluster, status.purged, count_on(&node).await), (made.cluster, made.at.index, count + 1));
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_adoption_that_is_killed_at_any_step_keeps_the_database_and_can_be_repeated() {
+    const TEST: &str = "an_adoption_that_is_killed_at_any_step_keeps_the_database_and_can_be_repeated";
+    const CHILD: &str = "D_ENGINE_TEST_ADOPT";
+    const STEPS: [&str; 9] = [
+        "adopt-marked",
+        "adopt-opened",
+        "adopt-cleared",
+        "adopt-assigned",
+        "adopt-snapshot",
+        "new-log",
+        "new-name",
+        "adopt-finished",
+        "adopt-unmarked",
+    ];
+    if let Ok(order) = std::env::var(CHILD) {
+        let (case, dir) = order.split_once(' ').unwrap();
+        adopt(ADOPTED[case.parse::<usize>().unwrap()].0.builder(NodeConfig::new(1, dir))).await.unwrap();
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    for (case, (form, applied)) in ADOPTED.into_iter().enumerate() {
+        let kill = |dir: &Path, step: &str| {
+            let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+            child.args([TEST, "--exact"]).env(CHILD, format!("{case} {}", dir.display()));
+            let ended = child.env("D_ENGINE_TEST_ABORT_AT", step).output().unwrap();
+            assert_eq!(ended.status.code(), Some(137), "{step}: {ended:?}");
+        };
+        let database = |name: &str| {
+            let dir = root.path().join(format!("{case}-{name}"));
+            Content::new(applied, 100).store(&dir.join("state")).unwrap();
+            dir
+        };
+        for step in STEPS {
+            let dir = database(step);
+            kill(&dir, step);
+            assert_eq!(dir.join("ADOPTING").exists(), step != "adopt-unmarked");
+            finish_adoption(form, &dir, 100).await;
+        }
+        // Each attempt is killed earlier than the last, and then the database is replaced with an older one.
+        let dir = database("again");
+        STEPS.iter().rev().skip(1).for_each(|step| kill(&dir, step));
+        kill(&dir, "adopt-finished");
+        Content::new(LogId::new(applied.term / 2, applied.index / 2), 50).store(&dir.join("state")).unwrap();
+        finish_adoption(form, &dir, 50).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_adoption_that_loses_power_keeps_the_database_and_can_be_repeated() {
+    let Some(mut disk) = disk("an adoption that loses power keeps the database") else { return };
+    let root = disk.dir().to_path_buf();
+    let begin = |turn: usize| {
+        let (form, applied) = ADOPTED[turn % ADOPTED.len()];
+        let dir = root.join(format!("d{turn}"));
+        Content::new(applied, 100).store(&dir.join("state")).unwrap();
+        (tokio::spawn(adopt(form.builder(NodeConfig::new(1, &dir)))), form, dir)
+    };
+    let (first, ..) = begin(0);
+    let started = Instant::now();
+    first.await.unwrap().unwrap();
+    let mut marked = 0;
+    for (turn, moment) in (1..).zip(moments(started.elapsed())) {
+        let (work, form, dir) = begin(turn);
+        let was_done = wait_for(&work, moment).await;
+        disk.cut().unwrap();
+        let result = work.await.unwrap();
+        disk.remount().unwrap();
+        marked += u32::from(dir.join("ADOPTING").exists());
+        if was_done {
+            assert_eq!(adopt(form.builder(NodeConfig::new(1, &dir))).await.unwrap(), result.unwrap(), "turn {turn}");
+        }
+        finish_adoption(form, &dir, 100).await;
+        // The disk is small.
+        std::fs::remove_dir_all(&dir).unwrap();
+    }
+    eprintln!("{CUTS} power cuts: {marked} marked");
+    assert!(marked > 0, "no cut has interrupted an adoption");
 }
 
 /// `D_ENGINE_POWER_CUTS` sets the number of cuts, and `D_ENGINE_POWER_CUT_ENGINE` selects another engine.

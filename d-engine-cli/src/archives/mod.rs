@@ -1,5 +1,6 @@
-//! Commands that save a cluster's state as an archive, and create a new cluster from an archive or a surviving directory.
+//! Commands that save a cluster's state as an archive, and create a new cluster from an archive, a surviving directory or a database.
 
+pub(crate) mod adopt;
 pub(crate) mod inspect;
 pub(crate) mod recover;
 mod restore;

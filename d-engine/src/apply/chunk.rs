@@ -90,6 +90,7 @@ impl Applier {
             if let Some(version) = Mark::version_in(&rest[0]) {
                 self.require_version(version, rest[0].id(), events)?;
             }
+            self.initial_state.iter().try_for_each(|initial| initial.compare(&rest[0]))?;
             self.promotions.apply(&rest[0]);
             if let Some(checks) = &mut self.checks {
                 checks.reached(&rest[0], &rest[1..], &*self.machine);

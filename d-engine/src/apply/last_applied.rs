@@ -9,6 +9,9 @@ use super::machine::built_in;
 use crate::util::fs::entries;
 use crate::view::versions::check_version;
 
+/// The position of an adopted database that had none. No log has a command there, and the state machine may go on reporting index 0.
+pub(crate) const INITIAL: LogId = LogId { term: 1, index: 1 };
+
 /// Applies commands outside a running node. Blocks.
 pub(crate) async fn apply_and_advance(machine: &dyn StateMachine, commands: Vec<Entry>) -> Result<(), Error> {
     let Some(last) = commands.last().map(Entry::id) else { return Ok(()) };
@@ -63,9 +66,12 @@ pub(crate) fn with_term(machine: &dyn StateMachine, known: LogId) -> LogId {
     if stands_for(machine, own, known) { known } else { own }
 }
 
-/// Like [`with_term`], with the term that the log has at that index.
+/// Like [`with_term`], with the term that the log has at that index. Index 0 stays, because the state may have been lost.
 pub(crate) fn with_term_from_log(machine: &dyn StateMachine, log: &LogSummary) -> LogId {
     let index = machine.last_applied().index;
+    if index == 0 && log.purged.index > 0 {
+        return machine.last_applied();
+    }
     let run = log.runs.iter().rfind(|run| run.index <= index);
     with_term(machine, run.map_or(log.purged, |run| LogId::new(run.term, index)))
 }
@@ -73,7 +79,9 @@ pub(crate) fn with_term_from_log(machine: &dyn StateMachine, log: &LogSummary) -
 /// Whether the ID that a state machine has `reported` means `entry`. A machine that stores no term reports 0 or 1; any other term
 /// that differs is evidence of another history.
 pub(super) fn stands_for(machine: &dyn StateMachine, reported: LogId, entry: LogId) -> bool {
-    reported == entry || reported.index == entry.index && reported.term <= 1 && !machine.is_key_value()
+    let lacks_term = reported.index == entry.index && reported.term <= 1;
+    let lacks_position = reported.index == 0 && entry == INITIAL;
+    reported == entry || (lacks_term || lacks_position) && !machine.is_key_value()
 }
 
 /// Writes a snapshot of the current state, whose last command is `at`.
@@ -98,8 +106,42 @@ pub(crate) async fn install_snapshot(
     path: PathBuf,
 ) -> Result<(), Error> {
     check_version(machine, "the snapshot", metadata.needed_version.unwrap_or(1))?;
-    machine.apply_snapshot_from_file(metadata, path).await?;
+    load_snapshot(machine, metadata, &path, true).await?;
     follow_snapshot(machine, metadata.last_included)
+}
+
+/// Passes a snapshot to the state machine.
+///
+/// Only an adoption leads to a snapshot of term 1. Its state may record a position that merely [stands for](stands_for) that entry, so a
+/// state machine that compares the two gets those positions as well. A refusal leaves the old state intact.
+pub(crate) async fn load_snapshot(
+    machine: &dyn StateMachine,
+    metadata: &SnapshotMetadata,
+    path: &Path,
+    is_durable: bool,
+) -> Result<(), Error> {
+    let load = async |position| {
+        let mut metadata = metadata.clone();
+        metadata.last_included = position;
+        match is_durable {
+            true => machine.apply_snapshot_from_file(&metadata, path.to_path_buf()).await,
+            false => machine.reload_snapshot(&metadata, path.to_path_buf()).await,
+        }
+    };
+    let is_refusal = |loaded: &Result<(), Error>| matches!(loaded, Err(Error::Corrupt { .. } | Error::Invalid { .. }));
+    let at = metadata.last_included;
+    let first = load(at).await;
+    if is_refusal(&first) && at.term == INITIAL.term {
+        for position in [LogId::default(), LogId::new(1, 0), LogId::new(0, at.index)] {
+            if stands_for(machine, position, at)
+                && let loaded = load(position).await
+                && !is_refusal(&loaded)
+            {
+                return loaded;
+            }
+        }
+    }
+    first
 }
 
 /// Moves `last_applied` to the last entry of the snapshot that was just installed. Blocks.
@@ -107,7 +149,13 @@ pub(crate) fn follow_snapshot(machine: &dyn StateMachine, at: LogId) -> Result<(
     if machine.is_key_value() || machine.last_applied().index == at.index {
         return Ok(());
     }
+    // A machine that advances its position in `apply` has had no occasion yet, so it deserves no warning.
+    let advanced = if at == INITIAL {
+        machine.update_last_applied(at);
+        machine.persist_last_applied(at)
+    } else {
+        advance(machine, at)
+    };
     // Other kinds of error would mean that the old state is intact.
-    advance(machine, at)
-        .map_err(|error| Error::backend(format!("persist_last_applied failed after a snapshot: {error}")))
+    advanced.map_err(|error| Error::backend(format!("persist_last_applied failed after a snapshot: {error}")))
 }

@@ -110,7 +110,7 @@ impl Mark {
     }
 }
 
-fn read_digest(reader: &mut Reader<'_>) -> Result<StateDigest> {
+pub(super) fn read_digest(reader: &mut Reader<'_>) -> Result<StateDigest> {
     let mut digest = StateDigest { scheme: reader.u32()?, sha256: [0; 32] };
     digest.sha256.copy_from_slice(reader.take(32)?);
     Ok(digest)

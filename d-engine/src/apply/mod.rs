@@ -7,6 +7,7 @@
 pub(crate) mod access_floor;
 pub(crate) mod checks;
 mod chunk;
+pub(crate) mod initial_state;
 mod job;
 pub(crate) mod last_applied;
 pub(crate) mod machine;
@@ -44,6 +45,7 @@ use crate::view::versions::Versions;
 use access_floor::AccessFloor;
 use checks::Checks;
 use chunk::Unfinished;
+use initial_state::InitialState;
 pub(crate) use job::{ApplyJob, ApplyQueue};
 use job::{are_few, is_over, merge_commits};
 use pace::Pace;
@@ -69,6 +71,7 @@ pub(crate) struct Applier {
     /// The end of the log when the node started. Up to there, the replica checks that its data fits in memory.
     pub(crate) replay_until: u64,
     pub(crate) replay_guard: Option<ReplayGuard>,
+    pub(crate) initial_state: Option<InitialState>,
     applied: Arc<AtomicU64>,
     writes: PendingWrites,
     reads: PendingReads,
@@ -123,6 +126,7 @@ impl Applier {
             read_chunk_bytes: storage.read_chunk_bytes,
             replay_until: 0,
             replay_guard: None,
+            initial_state: None,
             applied,
             writes: PendingWrites::default(),
             reads: PendingReads::default(),

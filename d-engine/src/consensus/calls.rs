@@ -9,6 +9,8 @@ use crate::event_loop::{Applied, Refusal, ReplySender};
 
 /// The core's number for every proposal: it answers them in their order, each in the turn in which it takes it.
 pub(super) const PROPOSAL: u64 = 0;
+/// The number of a call whose answer nobody awaits. No order ever gets it.
+pub(super) const UNATTENDED: u64 = u64::MAX - 1;
 
 /// An administrator's call.
 pub(super) enum Order {

@@ -18,12 +18,13 @@ use std::time::{Duration, Instant};
 
 use d_engine_core::LogStore;
 use d_engine_raft::{
-    Answer, Body, Command, Driver, Event as CoreEvent, Input, Message, NodeId, Rejection, SnapshotTask,
+    Answer, Body, Command, Driver, Event as CoreEvent, Input, Message, NodeId, Rejection, Role, SnapshotTask,
 };
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use crate::apply::ApplyJob;
+use crate::apply::initial_state::MARK_INDEX;
 use crate::apply::recent::RecentResults;
 use crate::apply::worker::ApplyWorker;
 use crate::damage::Damage;
@@ -40,7 +41,7 @@ use crate::transport::Transport;
 use crate::util::clock::Clock;
 use crate::util::trace;
 use crate::view::{Stall, View};
-use calls::{Calls, Order, PROPOSAL};
+use calls::{Calls, Order, PROPOSAL, UNATTENDED};
 use remote_results::RemoteResults;
 use round_trips::RoundTrips;
 use stall::StallDetector;
@@ -72,6 +73,8 @@ pub(crate) struct Parts {
     pub(crate) stall_limit: Duration,
     /// Whether a command is one that a follower without room defers.
     pub(crate) adds_data: Classifier,
+    /// Describes the initial state, in case this node becomes the cluster's first leader.
+    pub(crate) first_mark: Option<bytes::Bytes>,
 }
 
 pub(crate) struct Consensus {
@@ -171,6 +174,19 @@ impl Consensus {
         trace::taken(|| self.parts.view.node(), &event);
         self.traced_writes.handled(|| self.parts.view.node(), &event);
         self.parts.core.handle(now, event);
+        if self.parts.first_mark.is_some() {
+            self.mark_initial_state(now);
+        }
+    }
+
+    /// Appends the first mark right after the first leader's no-op, so that it precedes every command.
+    fn mark_initial_state(&mut self, now: Duration) {
+        let Parts { core, first_mark, .. } = &mut self.parts;
+        let (_, role, _) = core.leadership();
+        if role == Role::Leader {
+            let data = first_mark.take().filter(|_| core.status(now).last.index + 1 == MARK_INDEX);
+            data.into_iter().for_each(|data| core.handle(now, Input::Mark { id: UNATTENDED, data }));
+        }
     }
 
     /// What the core is to handle; `None` for what is not its business.

@@ -48,6 +48,7 @@ fn consensus_by(clock: Arc<dyn Clock>, tokio: &Handle) -> Consensus {
         recent_results: Arc::default(),
         stall_limit: config.stall_limit(),
         adds_data: Arc::new(|_| Some(false)),
+        first_mark: None,
         tokio: tokio.clone(),
     })
 }

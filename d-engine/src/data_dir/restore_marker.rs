@@ -10,6 +10,7 @@ use std::path::Path;
 use d_engine_core::Result;
 
 use crate::StartupError;
+pub(crate) use crate::file_names::ADOPTING;
 use crate::file_names::READ_ONLY;
 pub(crate) use crate::file_names::REPLACED;
 pub(crate) use crate::file_names::RESTORING;
@@ -19,6 +20,14 @@ use crate::util::fs::{io_error, private, sync_dir};
 pub(crate) fn check(dir: &Path) -> Result<(), StartupError> {
     if is_set(dir, RESTORING) {
         return Err(StartupError::HalfMade { path: dir.display().to_string() });
+    }
+    if is_set(dir, ADOPTING) {
+        let why = format!(
+            "the adoption of the database in {} is still running or was interrupted. Do not delete the directory; run the \
+             `adopt` command (recovery::adopt) again",
+            dir.display()
+        );
+        return Err(StartupError::Conflict { why });
     }
     if is_set(dir, REPLACED) {
         return Err(StartupError::Replaced { path: dir.display().to_string() });

@@ -53,8 +53,9 @@ pub(crate) fn claim_state(dir: &Path, machine: &dyn StateMachine, cluster: u128)
         return Ok(());
     }
     if let Some(other) = unless_panic(dir, || machine.recorded_cluster())?.filter(|other| *other != cluster) {
+        let state = if machine.key_value_counts().is_some() { "key-value data" } else { "state" };
         return Err(Error::corrupt(format!(
-            "{}: the key-value data belongs to cluster {other:032x}, but the log belongs to cluster {cluster:032x}{REBUILD_REMEDY}",
+            "{}: the {state} belongs to cluster {other:032x}, but the log belongs to cluster {cluster:032x}{REBUILD_REMEDY}",
             dir.display()
         )));
     }

@@ -5,19 +5,20 @@ use std::sync::Arc;
 
 use d_engine_api::PartNames;
 use d_engine_core::command::unix_time_ms;
-use d_engine_core::{Error, HardState, LogStore, LogSummary, MetaStore, StateMachine};
-use d_engine_raft::{Boot, Driver, Input, Restored, Resume};
+use d_engine_core::{Error, HardState, KEY_VALUE_MACHINE, LogStore, LogSummary, MetaStore, StateMachine};
+use d_engine_raft::{Boot, Driver, Input, Restored, Resume, StartError};
 use tokio::runtime::Handle;
 
 use super::belonging::claim_state;
 use crate::apply::access_floor::AccessFloor;
-use crate::apply::last_applied::{follow_snapshot, install_snapshot, with_term_from_log};
+use crate::apply::initial_state::{self, Outline};
+use crate::apply::last_applied::{INITIAL, follow_snapshot, install_snapshot, load_snapshot, with_term_from_log};
 use crate::apply::replay_guard::{ReplayGuard, State};
 use crate::apply::snapshots::Label;
 use crate::damage::{Marker, Stage, ahead, lineage, reached, unless_panic};
 use crate::data_dir::{cluster_id, machine_name, restore_marker, traces};
 use crate::error::StartupStep;
-use crate::file_names::READ_ONLY;
+use crate::file_names::{INITIAL_STATE, READ_ONLY};
 use crate::snapshots::store::check::verify;
 use crate::snapshots::store::{Configuration, Record, SnapshotStore, volatile};
 use crate::util::clock::Clock;
@@ -106,7 +107,7 @@ pub(crate) fn recover(
             // A cluster exists, so this directory must not found another one.
             (raft.join, raft.founders) = (true, Vec::new());
         }
-        restored.check(&raft)?;
+        restored.check(&raft).map_err(|error| with_adoption_advice(error, &restored, &names))?;
         if !stores.log.is_in_doubt() {
             traces::check_reaches_snapshot(dir, restored.log.last, restored.snapshot.as_ref().map(|(at, _)| *at))?;
         }
@@ -135,6 +136,20 @@ pub(crate) fn recover(
             tracing::warn!(%error, "the state machine did not stop cleanly");
         }
     })
+}
+
+/// A custom state machine with a position and no log may be an existing database, or the state of a member that has lost its log.
+fn with_adoption_advice(mut error: StartError, restored: &Restored, names: &PartNames) -> StartError {
+    if let StartError::LogBehindState { log, .. } = &mut error
+        && restored.log.last.index == 0
+        && names.state_machine != KEY_VALUE_MACHINE
+    {
+        log.push_str(
+            " (if the state is an existing database, run the `adopt` command or recovery::adopt on one node, and start the \
+             others with empty directories)",
+        );
+    }
+    error
 }
 
 fn open_snapshots(config: &NodeConfig, is_volatile: bool, cluster: u128) -> Result<SnapshotStore, StartupError> {
@@ -187,10 +202,12 @@ fn restore(
         }
     }
     restored.last_applied = with_term_from_log(machine, &restored.log);
+    let is_lost =
+        restored.last_applied.index == 0 && !has_initial_state(machine, &mut restored, snapshots, dir, stage)?;
     // The machine's last writes before a crash may be lost, and the log that would give them again purged. Unless the newest snapshot
     // holds the state and reaches the purge boundary, the start is then refused.
     let purged = restored.log.purged.index;
-    if restored.last_applied.index < purged
+    if (restored.last_applied.index < purged || is_lost)
         && let Some((record, path)) = snapshots.newest_path().filter(|(record, _)| record.at().index >= purged)
     {
         tracing::info!(
@@ -201,10 +218,41 @@ fn restore(
         install(machine, &record, &path, false, runtime)?;
         // A custom state machine in memory may have no marker at all.
         restored.last_applied = if machine.is_key_value() { machine.last_applied() } else { record.at() };
+    } else if is_lost && purged == 0 {
+        return Err(Error::corrupt(format!(
+            "the state lacks the data that the log began with, and the log cannot rebuild it. Mount the state's volume, or \
+             move the database back from damaged/ if a repair has set it aside. If the program's initial state has changed \
+             on purpose, delete {}",
+            dir.join(INITIAL_STATE).display()
+        )));
     }
     let Some(record) = snapshots.newest() else { return Ok(restored) };
     restored.snapshot = Some((record.at(), record.metadata.membership.clone()));
     Ok(restored.configured_at(snapshots.configured_at(record.at())))
+}
+
+/// Whether a state machine without a position may hold the state that the log began with. An adopted state that is intact gets its
+/// position in `restored`.
+fn has_initial_state(
+    machine: &dyn StateMachine,
+    restored: &mut Restored,
+    snapshots: &SnapshotStore,
+    dir: &Path,
+    stage: Option<Stage>,
+) -> Result<bool, Error> {
+    let Some(identity) = restored.hard_state.and_then(|state| state.identity) else { return Ok(true) };
+    let record = initial_state::Record::read(dir, identity.incarnation)?;
+    let Some(first) = record.and_then(initial_state::Record::accepted) else { return Ok(true) };
+    if restored.log.purged.index == 0 {
+        let is_replaced = stage == Some(Stage::Rebuilding) && !first.matches(&Outline::best_of(machine));
+        return Ok(!is_replaced && !first.is_lost_in(machine));
+    }
+    let is_intact = snapshots.newest().is_some_and(|record| record.at() == INITIAL)
+        && first.is_confirmed_by(&Outline::best_of(machine));
+    if is_intact {
+        restored.last_applied = INITIAL;
+    }
+    Ok(is_intact)
 }
 
 /// Installs the snapshot that is marked; false: the machine refuses the file, and its old state stays.
@@ -248,11 +296,7 @@ fn install(
         crate::host::data_fit::check_file(path).map_err(crate::host::data_fit::as_error)?;
     }
     verify_directory(record, path)?;
-    let installing = match is_durable {
-        true => machine.apply_snapshot_from_file(&record.metadata, path.to_path_buf()),
-        false => machine.reload_snapshot(&record.metadata, path.to_path_buf()),
-    };
-    let Err(error) = runtime.block_on(installing) else {
+    let Err(error) = runtime.block_on(load_snapshot(machine, &record.metadata, path, is_durable)) else {
         return follow_snapshot(machine, record.at());
     };
     let mut sum = d_engine_core::snapshot::ChecksumWriter::new(std::io::sink());

@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 
 use d_engine_api::{Hello, PartNames};
 use d_engine_core::directory::OpenDirectory;
-use d_engine_core::{HardState, Identity, StateMachine};
+use d_engine_core::{HardState, Identity, KEY_VALUE_MACHINE, StateMachine};
 #[cfg(feature = "server")]
 use d_engine_net::{Listeners, port::ListenSocket};
 use d_engine_raft::{Input, NodeId};
@@ -18,6 +18,7 @@ use super::belonging;
 use super::recovery::{Recovered, Stores, recover};
 use super::shutdown::Shutdown;
 use crate::apply::checks::Checks;
+use crate::apply::initial_state::{InitialState, MARK_INDEX};
 use crate::apply::replay_guard::{ReplayGuard, State};
 use crate::apply::snapshots::{self, Snapshots};
 use crate::apply::state_files::StateFiles;
@@ -98,7 +99,7 @@ async fn run(setup: Setup) -> Started {
     }
     let can_be_called = router.is_none() && can_be_called(&config);
     let listener = listen(&mut config, router.is_none()).await?;
-    let (recovered, journal, machine, replay_guard, versions) = {
+    let (recovered, journal, machine, replay_guard, versions, initial_state) = {
         let (config, clock, runtime) = (config.clone(), Arc::clone(&clock), Handle::current());
         let (log, meta, machine) = (Arc::clone(&log), Arc::clone(&meta), Arc::clone(&machine));
         let held: Vec<_> = dir.iter().flat_map(|dir| std::iter::once(dir).chain(&store_dirs)).cloned().collect();
@@ -146,8 +147,9 @@ async fn run(setup: Setup) -> Started {
             let versions =
                 versions.inspect_err(|_| drop(machine.stop())).map_err(StartupStep::OpeningDirectory.failed())?;
             let replay_guard = held.first().and_then(|dir| ReplayGuard::begin(dir, &recovered.names, &state, applied));
+            let initial_state = measure_initial_state(&*machine, &recovered, held.first(), &*clock);
             let machine = super::access_guard::guard(machine, &recovered.names);
-            Ok::<_, StartupError>((recovered, journal, machine, replay_guard, versions))
+            Ok::<_, StartupError>((recovered, journal, machine, replay_guard, versions, initial_state))
         };
         blocking("preparing the node", recover).await?
     };
@@ -166,6 +168,9 @@ async fn run(setup: Setup) -> Started {
     if let Some(dir) = &dir {
         view.promotions.open(dir);
     }
+    let outline = initial_state.as_ref().map(|initial| initial.own);
+    view.note_initial_digest(outline.map(|outline| outline.summary()));
+    let first_mark = outline.filter(|_| view.status().last.index + 1 < MARK_INDEX).map(|outline| outline.to_mark());
     if config.backup.url.is_some() {
         view.holds.add_for_backup(config.backup.backlog_bytes);
     }
@@ -225,6 +230,7 @@ async fn run(setup: Setup) -> Started {
     applier.access_floor = recovered.access_floor;
     applier.replay_until = view.status().last.index;
     applier.replay_guard = replay_guard;
+    applier.initial_state = initial_state;
     applier.checks = Some(checks);
     let applying = Arc::new(ApplyWorker::new(Arc::clone(&apply_queue)));
     let consensus = Consensus::new(consensus::Parts {
@@ -244,6 +250,7 @@ async fn run(setup: Setup) -> Started {
         recent_results: Arc::clone(&applier.recent),
         stall_limit: node.config.stall_limit(),
         adds_data: node.data_classifier(),
+        first_mark,
     });
     let threads =
         spawn_threads(node.id(), &events, &node.view, (disk, Arc::clone(&disk_queue)), (applier, applying), consensus);
@@ -262,6 +269,21 @@ async fn run(setup: Setup) -> Started {
     let ending = Arc::new(Shutdown::new(Arc::clone(&node), threads));
     watch_shutdown(setup.shutdown, &ending);
     Ok((node, ending))
+}
+
+/// Measures a custom state machine that is about to apply the log from its first entry. Blocks.
+fn measure_initial_state(
+    machine: &dyn StateMachine,
+    found: &Recovered,
+    dir: Option<&OpenDirectory>,
+    clock: &dyn Clock,
+) -> Option<InitialState> {
+    if found.names.state_machine == KEY_VALUE_MACHINE || found.applied.at.index > 0 {
+        return None;
+    }
+    let incarnation = found.core.status(clock.now()).identity.incarnation;
+    let place = dir.filter(|dir| dir.is_open()).map(|dir| (dir.clone(), incarnation));
+    InitialState::begin(machine, place, found.log.last.index == 0)
 }
 
 /// Refuses stores that have lost a vote or entries since a failure in the previous run. A recovery accepts that loss, and skips this.

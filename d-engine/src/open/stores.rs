@@ -46,6 +46,8 @@ pub(crate) struct Parts {
     pub(crate) open_machine: Option<OpenMachine>,
     /// The caller may still replace the built-in machine after it has been opened.
     pub(crate) may_replace_machine: bool,
+    /// The state machine's files are expected to precede the log.
+    pub(crate) is_adopting: bool,
     /// Adds an application to the built-in machine.
     pub(crate) extend: Option<Extend>,
     /// The names of the typed applications that the builder was given.
@@ -363,7 +365,7 @@ impl Parts {
             machine_name::check(dir, &PartNames::new(backend.name, machine))?;
         }
         if creates_log {
-            check_unused(dir, backend.name, self.machine.is_some() || self.may_replace_machine)?;
+            check_unused(dir, backend.name, self.machine.is_some() || self.may_replace_machine || self.is_adopting)?;
         }
         // Opening would create a log where the missing one belongs.
         if self.storage.is_none() && (creates_log || traces::is_local(backend.name)) && traces::has_no_files(dir, LOG) {

@@ -34,13 +34,13 @@ pub struct Restore {
     revisions: Revisions,
 }
 
-/// The result of [`restore()`].
+/// The result of [`restore()`] or [`adopt()`](super::adopt()).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NewCluster {
     /// The id of the new cluster.
     pub cluster: u128,
-    /// The last entry included in the restored state.
+    /// The last entry included in the restored or adopted state.
     pub at: LogId,
     /// What was done with the revisions.
     pub revisions: Revisions,
@@ -89,7 +89,7 @@ impl Restore {
         self
     }
 
-    fn check(&self) -> Result<(), RebuildError> {
+    pub(super) fn check(&self) -> Result<(), RebuildError> {
         let fail = |why: String| Err(RebuildError::Members { why });
         if !self.members.iter().any(|(node, _)| *node == self.node) {
             let list: Vec<_> = self.members.iter().map(|(node, _)| node.to_string()).collect();

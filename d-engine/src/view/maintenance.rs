@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use d_engine_api::{BackupReport, CheckReport, DigestReport, NodeEvent, ScrubReport};
+use d_engine_core::StateDigest;
 use d_engine_core::command::unix_time_ms;
 
 use super::View;
@@ -15,6 +16,8 @@ pub(crate) struct Maintenance {
     pub(crate) check: Option<CheckReport>,
     pub(crate) scrub: Option<ScrubReport>,
     pub(crate) backup: Option<BackupReport>,
+    /// The digest of a custom state machine before the first entry.
+    pub(crate) initial_digest: Option<StateDigest>,
     /// When the last scrub finished that had skipped nothing, or 0.
     pub(crate) scrubbed_at_ms: u64,
     /// Damage that was found since the last scrub. It is kept apart, so that its end does not look like a clean scrub.
@@ -47,6 +50,10 @@ impl View {
             backup.lag_ms = backup.pending_since_ms.map_or(0, |since| unix_time_ms().saturating_sub(since));
         }
         maintenance
+    }
+
+    pub(crate) fn note_initial_digest(&self, digest: Option<StateDigest>) {
+        lock(&self.maintenance).initial_digest = digest;
     }
 
     pub(crate) fn note_digest(&self, digest: DigestReport) {

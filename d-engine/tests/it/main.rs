@@ -24,6 +24,7 @@ mod custom_commands;
 mod cut_off;
 mod damaged_tail;
 mod dead_ends;
+mod existing_data;
 mod external_stores;
 mod failing_storage;
 mod fresh_snapshots;

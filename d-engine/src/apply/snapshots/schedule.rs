@@ -7,6 +7,7 @@ use d_engine_core::{Error, LogId};
 
 use super::Snapshots;
 use super::build::Method;
+use crate::apply::last_applied::lags;
 use crate::apply::machine::is_data_on_disk;
 use crate::damage::is_disk_full;
 use crate::snapshots::store::SnapshotStore;
@@ -145,6 +146,8 @@ impl Snapshots {
         // After a restart, the state may still be behind the snapshot.
         self.last_command().index >= self.schedule.last_at
             && self.schedule.is_supported
+            // A restart needs the copy of a state that does not show its position.
+            && !lags(&*self.machine, self.last_command())
             && !self.schedule.is_resting()
             && (self.schedule.is_outdated
                 || self.store.is_replacement_due(self.method != Method::Copy, self.schedule.demanded_at.elapsed()))

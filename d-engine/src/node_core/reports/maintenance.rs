@@ -41,6 +41,13 @@ impl NodeCore {
     pub(crate) fn add_maintenance(&self, report: &mut NodeReport) {
         Maintenance { digest: report.digest, check: report.check, scrub: report.scrub, backup: report.backup, .. } =
             self.view.maintenance();
+        // The leader compares it with the state that its log began with.
+        if report.status.cluster == 0
+            && let Some(initial) = self.view.maintenance().initial_digest
+        {
+            let digest = report.digest.insert(Default::default());
+            (digest.scheme, digest.sha256) = (initial.scheme, Some(initial.sha256));
+        }
         let repairs = self.events.journal().repairs();
         report.repairs = repairs.into_iter().rev().take(REPAIRS_MAX).map(repair_report).collect();
     }

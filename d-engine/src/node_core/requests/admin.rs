@@ -306,7 +306,7 @@ impl NodeCore {
     /// directory.
     async fn probe(&self, node: NodeId, address: &str, status: &Status, leaving: Option<NodeId>) -> Result<u128> {
         let unreachable = |why: String| MembershipError::Unreachable { node, address: address.to_owned(), why };
-        let NodeReport { status: found, names, app, machine_version, .. } =
+        let NodeReport { status: found, names, app, machine_version, digest, .. } =
             self.transport.ask_report(node, address).await.map_err(unreachable)?;
         if found.node != node {
             return Err(MembershipError::OtherNode { node, address: address.to_owned(), found: found.node }.into());
@@ -334,6 +334,7 @@ impl NodeCore {
             Some(member) if member.incarnation != found.incarnation => {
                 Err(MembershipError::OtherDirectory { node }.into())
             }
+            None if found.cluster == 0 => self.prepare_log_for(node, digest).await.map(|()| found.incarnation),
             // Whether a member is as asked for already, consensus decides: it knows what has committed.
             _ => Ok(found.incarnation),
         }

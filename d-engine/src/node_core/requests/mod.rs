@@ -8,6 +8,7 @@ pub(super) mod committed;
 pub(super) mod history_reservation;
 pub(super) mod key_value;
 pub(super) mod leader_task;
+mod newcomers;
 pub(super) mod outcome;
 pub(super) mod quota;
 mod read;

@@ -8,6 +8,7 @@ pub mod counter;
 pub mod faulty;
 #[path = "../../../../d-engine-kv/tests/it/support/hooked.rs"]
 pub mod hooked;
+pub mod rows;
 
 use std::path::PathBuf;
 use std::sync::Arc;

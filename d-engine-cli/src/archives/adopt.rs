@@ -1,0 +1,78 @@
+//! `adopt`: makes a single-node cluster from an existing database.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use d_engine::config::Engine;
+use d_engine::{NewCluster, NodeConfig, RebuildError, StartupError};
+use serde_json::json;
+
+use super::restore::start_command;
+use crate::common::engine::{available, engine};
+use crate::common::failure::Failure;
+use crate::common::output::{Format, print_error};
+use crate::common::owner::{self, Archive};
+use crate::common::settings::OptionArguments;
+use crate::program;
+
+/// Creates a new single-node cluster from an existing database, in a program with a state machine of its own
+///
+/// Stop the database and move it to DIR/state first. Run this on one node only, start that node, and add the other members with empty
+/// data directories: they receive the data as a snapshot. Until then, there is no other copy. If the command is interrupted, run it
+/// again.
+#[derive(Debug, Args)]
+pub(crate) struct Adopt {
+    /// Data directory, whose subdirectory `state` holds the database
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+    /// ID of the node
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+    id: u64,
+    /// Address at which other members will reach the node
+    #[arg(long, value_name = "HOST:PORT")]
+    advertise: String,
+    /// Storage engine for the log
+    #[arg(long, value_parser = engine(), default_value = program::default_engine().name())]
+    engine: Engine,
+    #[command(flatten)]
+    options: OptionArguments,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Format,
+}
+
+pub(crate) async fn adopt(arguments: Adopt) -> Result<(), Failure> {
+    let Adopt { data, id, advertise, engine, options, output } = arguments;
+    available(engine)?;
+    owner::require(&data, Archive::None)?;
+    let mut config = NodeConfig::new(id, &data).advertise(&advertise).engine(engine);
+    config.storage.options = options.load(engine)?;
+    let made = d_engine::recovery::adopt(program::builder(config)).await;
+    let NewCluster { cluster, at, .. } = made.map_err(|error| refusal(&error))?;
+    let dir = data.display().to_string();
+    let index = at.index;
+    output.print(
+        format_args!("adopted the database in {dir} at entry {index}, as node {id} of new cluster {cluster:032x}"),
+        format_args!("{id}\t{dir}\t{cluster:032x}\t{index}"),
+        json!({ "node": id, "dir": dir, "cluster": format!("{cluster:032x}"), "index": index, "term": at.term }),
+    );
+    if output == Format::Table {
+        print_error(format_args!("start it with: {}", program::own_command(&start_command(&data, id, &advertise))));
+    }
+    print_error(format_args!(
+        "warning: there is no other copy of the data until a second member exists. Start each further node with an empty \
+         data directory and --join {advertise}"
+    ));
+    Ok(())
+}
+
+fn refusal(error: &RebuildError) -> Failure {
+    const HELP: &str = "d-engine adopt --help";
+    match error {
+        RebuildError::Members { .. } | RebuildError::Startup(StartupError::Config(_)) => {
+            Failure::usage(error).next(HELP)
+        }
+        RebuildError::NotAdoptable { .. } => Failure::new(error).next(HELP),
+        _ => Failure::new(error).next("d-engine adopt again after you have fixed the error above"),
+    }
+}

@@ -1,0 +1,250 @@
+//! Keeps a custom state machine from applying the log to another initial state than the one that the log began with.
+//!
+//! | The log | Its initial state | A member with another one |
+//! |---|---|---|
+//! | Begins after an [adoption](crate::recovery::adopt) | Is in the founder's snapshot | Receives that snapshot |
+//! | Begins at entry 1 | Is described by the first leader, in entry [`MARK_INDEX`] | Gets a snapshot when it is added, or stops at that entry |
+//!
+//! That entry is a no-op with a payload, which released versions skip and never write. A directory compares its state with it only once,
+//! because a later version of the program may raise the initial state. The file `INITIAL_STATE` records the outcome.
+
+use std::path::Path;
+
+use bytes::{BufMut as _, Bytes};
+use d_engine_core::directory::OpenDirectory;
+use d_engine_core::{Entry, EntryKind, Error, Reader, Result, StateDigest, StateMachine, checksum};
+
+use crate::file_names::INITIAL_STATE;
+use crate::util::fs::{read_optional, replace};
+use crate::util::threads::catch;
+
+/// The mark follows the formation entry and the first leader's no-op.
+pub(crate) const MARK_INDEX: u64 = 3;
+/// The version and tag of the mark. Other no-ops with a payload have other tags.
+const PREFIX: [u8; 2] = [1, 32];
+const FILE_VERSION: u8 = 1;
+/// The scheme of a digest that covers only `len`.
+const LEN_SCHEME: u32 = u32::MAX;
+
+/// The initial state of a replica that has not compared it with the log's yet.
+pub(crate) struct InitialState {
+    pub(crate) own: Outline,
+    /// The data directory and its incarnation. A volatile node has none.
+    place: Option<(OpenDirectory, u128)>,
+}
+
+impl InitialState {
+    /// Measures a started state machine that has applied nothing, unless no comparison is due. Blocks.
+    ///
+    /// None is due in a directory whose first entries an earlier version has stored, because it may have applied them.
+    pub(crate) fn begin(
+        machine: &dyn StateMachine,
+        place: Option<(OpenDirectory, u128)>,
+        is_log_empty: bool,
+    ) -> Option<Self> {
+        let is_pending = |(dir, incarnation): &(OpenDirectory, u128)| {
+            Record::read(dir.path(), *incarnation).is_ok_and(|record| record == Some(Record::Pending))
+        };
+        if !is_log_empty && !place.as_ref().is_some_and(is_pending) {
+            return None;
+        }
+        let initial = Self { own: Outline::best_of(machine), place };
+        if is_log_empty {
+            initial.record(Record::Pending);
+        }
+        Some(initial)
+    }
+
+    /// Fails if `entry` is the mark of another initial state. Blocks.
+    ///
+    /// This is not damage, and is never repaired: either state may hold the only copy of some rows.
+    pub(super) fn compare(&self, entry: &Entry) -> Result<()> {
+        let Some(first) = Outline::in_mark(entry) else { return Ok(()) };
+        if !self.own.matches(&first) {
+            return Err(Error::invalid(format!(
+                "this node's initial state differs from the one that the cluster began with ({}). Nothing was applied to \
+                 it. To start a cluster from an existing database, stop all nodes, keep only that database in one data \
+                 directory, run the `adopt` command there (recovery::adopt), and add the others with empty directories. \
+                 To keep the cluster's state instead, move this data directory aside, run `snapshot make` on the other \
+                 members after a write, and replace this member",
+                self.own.difference(&first)
+            )));
+        }
+        self.record(Record::Accepted(self.own));
+        Ok(())
+    }
+
+    /// A node must also run on a full disk, so a failure is only logged.
+    fn record(&self, record: Record) {
+        let Some((dir, incarnation)) = &self.place else { return };
+        if let Err(error) = dir.within(|dir| record.write(dir, *incarnation)) {
+            tracing::warn!(%error, "cannot record the initial state; a later start may not notice that it has changed");
+        }
+    }
+}
+
+/// What a state machine reveals about its contents.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Outline {
+    pub(crate) len: u64,
+    digest: Option<StateDigest>,
+}
+
+impl Outline {
+    /// Reads the whole state if the state machine has a digest. Blocks.
+    pub(crate) fn of(machine: &dyn StateMachine) -> Result<Self> {
+        let hash = || machine.begin_digest()?.map(|view| view.digest(&mut |_| Ok(()))).transpose();
+        let digest = match catch(hash) {
+            Ok(Err(Error::Unsupported { .. })) => None,
+            Ok(digest) => digest?,
+            Err(what) => return Err(Error::backend(format!("the state machine panicked: {what}"))),
+        };
+        Ok(Self { len: len_of(machine), digest })
+    }
+
+    /// Like [`of`](Self::of), but omits a digest that fails, which has never prevented a start.
+    pub(crate) fn best_of(machine: &dyn StateMachine) -> Self {
+        Self::of(machine).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot compute the digest of the initial state; comparing only its length");
+            Self { len: len_of(machine), digest: None }
+        })
+    }
+
+    /// Whether nothing shows that the states differ. Digests take precedence, because `len` can be equal by chance.
+    pub(crate) fn matches(&self, other: &Self) -> bool {
+        self.digests(other).map_or(self.len == other.len, |(one, other)| one == other)
+    }
+
+    /// Like [`matches`](Self::matches), but an empty state machine that reveals nothing does not pass.
+    pub(crate) fn is_confirmed_by(&self, other: &Self) -> bool {
+        self.matches(other) && (self.len > 0 || self.digests(other).is_some())
+    }
+
+    fn digests(&self, other: &Self) -> Option<(StateDigest, StateDigest)> {
+        self.digest.zip(other.digest).filter(|(one, other)| one.scheme == other.scheme)
+    }
+
+    /// Whether `machine` has evidently lost items of this state. It may also have gained some, from a new version of the program.
+    pub(crate) fn is_lost_in(&self, machine: &dyn StateMachine) -> bool {
+        let len = len_of(machine);
+        len < self.len && (machine.has_durable_state() || len == 0 && !machine.never_waits())
+    }
+
+    /// The digest, or a stand-in that covers `len`. A node reports it while it waits to be added.
+    pub(crate) fn summary(&self) -> StateDigest {
+        self.digest.unwrap_or_else(|| StateDigest::of(LEN_SCHEME, &self.len.to_le_bytes()))
+    }
+
+    fn difference(&self, other: &Self) -> String {
+        match self.len == other.len {
+            true => "their digests differ".to_owned(),
+            false => format!("it has {} items instead of {}", self.len, other.len),
+        }
+    }
+
+    /// `version u8 = 1 | tag u8 = 32 | len u64`, followed by `scheme u32 | sha256` if there is a digest. Numbers are little-endian.
+    pub(crate) fn to_mark(self) -> Bytes {
+        let mut out = PREFIX.to_vec();
+        self.encode(&mut out);
+        out.into()
+    }
+
+    pub(crate) fn in_mark(entry: &Entry) -> Option<Self> {
+        Self::decode(entry.data.strip_prefix(&PREFIX).filter(|_| entry.kind == EntryKind::Noop)?).ok()
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u64_le(self.len);
+        if let Some(StateDigest { scheme, sha256 }) = &self.digest {
+            out.put_u32_le(*scheme);
+            out.put_slice(sha256);
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self> {
+        let mut reader = Reader::new(bytes, "outline of the initial state");
+        let len = reader.u64()?;
+        let digest = if reader.rest().is_empty() { None } else { Some(super::mark::read_digest(&mut reader)?) };
+        reader.finish().map(|()| Self { len, digest })
+    }
+}
+
+fn len_of(machine: &dyn StateMachine) -> u64 {
+    catch(|| machine.len()).map_or(0, |len| len as u64)
+}
+
+/// The file `INITIAL_STATE`: `version u8 = 1 | incarnation u128 | the outline, once accepted | checksum u32`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Record {
+    /// The directory has not reached the mark yet.
+    Pending,
+    /// The log continues this state.
+    Accepted(Outline),
+}
+
+impl Record {
+    /// A file that is damaged, or of another version or incarnation, is no evidence.
+    pub(crate) fn read(dir: &Path, incarnation: u128) -> Result<Option<Self>> {
+        Ok(read_optional(&dir.join(INITIAL_STATE))?.and_then(|bytes| Self::decode(&bytes, incarnation)))
+    }
+
+    /// Replaces the file atomically and durably.
+    pub(crate) fn write(self, dir: &Path, incarnation: u128) -> Result<()> {
+        replace(&dir.join(INITIAL_STATE), &self.encode(incarnation))
+    }
+
+    pub(crate) fn accepted(self) -> Option<Outline> {
+        if let Self::Accepted(outline) = self { Some(outline) } else { None }
+    }
+
+    fn encode(self, incarnation: u128) -> Vec<u8> {
+        let mut out = vec![FILE_VERSION];
+        out.put_u128_le(incarnation);
+        self.accepted().iter().for_each(|outline| outline.encode(&mut out));
+        let sum = checksum(&[&out]);
+        out.put_u32_le(sum);
+        out
+    }
+
+    fn decode(bytes: &[u8], incarnation: u128) -> Option<Self> {
+        let record = match bytes.get(1 + size_of::<u128>()..bytes.len().checked_sub(size_of::<u32>())?)? {
+            [] => Self::Pending,
+            outline => Self::Accepted(Outline::decode(outline).ok()?),
+        };
+        (record.encode(incarnation) == bytes).then_some(record)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HASHED: Outline = Outline { len: 5, digest: Some(StateDigest { scheme: 1, sha256: [9; 32] }) };
+    const COUNTED: Outline = Outline { len: 5, digest: None };
+
+    #[test]
+    fn marks_and_files_of_version_1_stay_readable() {
+        let hashed = [&5_u64.to_le_bytes()[..], &[1, 0, 0, 0], &[9; 32]].concat();
+        for (outline, golden) in [(HASHED, &hashed[..]), (COUNTED, &hashed[..8])] {
+            let mark = [&[1, 32][..], golden].concat();
+            assert_eq!(outline.to_mark(), mark);
+            assert_eq!(Outline::in_mark(&Entry::new(3, 2, EntryKind::Noop, mark.clone())), Some(outline));
+            assert_eq!(Outline::in_mark(&Entry::new(3, 2, EntryKind::Command, mark)), None);
+        }
+        for (record, outline) in [(Record::Pending, &[][..]), (Record::Accepted(HASHED), &hashed)] {
+            let mut golden = [&[1][..], &7_u128.to_le_bytes(), outline].concat();
+            golden.extend(checksum(&[&golden]).to_le_bytes());
+            assert_eq!(record.encode(7), golden);
+            assert_eq!([7, 8].map(|incarnation| Record::decode(&golden, incarnation)), [Some(record), None]);
+            assert!((0..golden.len()).all(|len| Record::decode(&golden[..len], 7).is_none()));
+        }
+    }
+
+    #[test]
+    fn digests_of_one_scheme_decide_and_otherwise_the_length() {
+        let other = |scheme| Outline { digest: Some(StateDigest { scheme, sha256: [8; 32] }), ..HASHED };
+        assert!(!HASHED.matches(&other(1)) && HASHED.matches(&other(2)) && HASHED.matches(&COUNTED));
+        let silent = Outline { len: 0, digest: None };
+        assert!(!HASHED.matches(&silent) && silent.matches(&silent) && !silent.is_confirmed_by(&silent));
+    }
+}
