@@ -1,4 +1,4 @@
-//! What the laws cannot know: the index, retries and the sharing of files.
+//! What the laws cannot know: the index, retries, the sharing of files, and adoption.
 #![allow(clippy::unwrap_used, reason = "a test")]
 
 use d_engine::state_machine::{Bytes, Entry, EntryKind, Error, StateMachine as _};
@@ -143,4 +143,24 @@ async fn a_long_scan_reads_every_pair_once() {
     };
     documents.begin_digest().unwrap().unwrap().digest(&mut count).unwrap();
     assert_eq!(large, 5);
+}
+
+#[tokio::test]
+async fn the_command_line_adopts_an_existing_database() {
+    let dir = tempfile::tempdir().unwrap();
+    let adopt = || {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_rocksdb-cluster"));
+        command.args(["adopt", "--advertise", "127.0.0.1:9081", "--data"]).arg(dir.path()).output().unwrap()
+    };
+    let documents = Documents::open(&dir.path().join("state")).unwrap();
+    apply(&documents, &["a", "b"].map(|id| header(id, 1, id).put("{}"))).await;
+    documents.flush().unwrap();
+    assert!(!adopt().status.success(), "the database is in use");
+    drop(documents);
+    let adopted = adopt();
+    assert!(adopted.status.success(), "{adopted:?}");
+    assert!(String::from_utf8_lossy(&adopted.stderr).contains("no other copy"));
+    let replica = documents::Replica::start(d_engine::NodeConfig::new(1, dir.path())).await.unwrap();
+    replica.node.wait_ready(std::time::Duration::from_secs(60)).await.unwrap();
+    assert_eq!((replica.node.status().purged, replica.documents.view().count()), (2, 2));
 }
