@@ -111,7 +111,8 @@ impl Warnings {
     /// A warning if this start has founded a cluster, perhaps by mistake; a leader has been elected in `term`.
     pub(super) fn new_cluster(&self, status: &NodeStatus, term: u64) -> Option<String> {
         let alone = self.peers.is_empty() && self.seeds.is_none() && status.members.len() == 1;
-        (alone && term <= FIRST_TERM_LED).then(|| {
+        // The log of an adopted database can begin in the first term too, but after a snapshot.
+        (alone && term <= FIRST_TERM_LED && status.purged == 0).then(|| {
             format!(
                 "note: node {} is bootstrapping a NEW cluster ({:032x}) with itself as the only member, because its \
                  data directory is empty and --peers is not set. Do not start a member of an existing cluster this way",
