@@ -385,7 +385,8 @@ async fn recover(disk: &LoopDisk, backend: fn(NodeConfig) -> NodeBuilder, number
     let mut value = vec![0; if case.deletion == Transactions { 15_000 } else { 500_000 }];
     random.fill(&mut value);
     let value = Bytes::from(value);
-    let start = || ready(backend(NodeConfig::for_dir(disk.dir())));
+    // One deletion can copy all the data into the history.
+    let start = || ready(backend(NodeConfig::for_dir(disk.dir()).request_timeout_ms(WITHIN.as_millis() as u64)));
 
     let mut node = start().await;
     let reserve = reserve_bytes(disk);
