@@ -536,7 +536,9 @@ impl Node {
     pub async fn shutdown(&self) -> Result<(), StartupError> {
         self.shutdown.used();
         check_stopped(&self.shutdown.shut_down().await)?;
-        match self.core().view.failure() {
+        let view = &self.core().view;
+        // A node that only waits to be admitted reports a failure too.
+        match view.failure().filter(|_| view.has_failed()) {
             None => Ok(()),
             Some(why) => Err(StartupError::Failed { why }),
         }

@@ -315,6 +315,16 @@ async fn a_member_that_is_reinstalled_without_its_settings_learns_how_to_return(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_waits_to_be_admitted_shuts_down_without_an_error() {
+    let places = OverTcp::new(3);
+    let _members = without_third(&places).await;
+    let peers = [1, 2, 3].map(|id| (id, places.address(id)));
+    let emptied = start(config(&places, 3, &[]).id(3).peers(peers)).await;
+    until("the members refuse it", || emptied.status().failure.is_some()).await;
+    emptied.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_emptied_member_joins_no_neighbour_while_its_cluster_lists_it() {
     let places = OverTcp::new(4);
     let nodes = without_third(&places).await;
