@@ -37,41 +37,48 @@ impl InitialState {
     /// Measures a started state machine that has applied nothing, unless no comparison is due. Blocks.
     ///
     /// None is due in a directory whose first entries an earlier version has stored, because it may have applied them.
+    ///
+    /// Fails if this state has been refused before. The leader may have purged the mark since, and its snapshot would replace the state.
     pub(crate) fn begin(
         machine: &dyn StateMachine,
         place: Option<(OpenDirectory, u128)>,
         is_log_empty: bool,
-    ) -> Option<Self> {
-        let is_pending = |(dir, incarnation): &(OpenDirectory, u128)| {
-            Record::read(dir.path(), *incarnation).is_ok_and(|record| record == Some(Record::Pending))
-        };
-        if !is_log_empty && !place.as_ref().is_some_and(is_pending) {
-            return None;
+    ) -> Result<Option<Self>> {
+        let record = place.as_ref().and_then(|(dir, incarnation)| Record::read(dir.path(), *incarnation).ok()?);
+        if !is_log_empty && !matches!(record, Some(Record::Pending | Record::Refused(_))) {
+            return Ok(None);
         }
         let initial = Self { own: Outline::best_of(machine), place };
+        if let Some(Record::Refused(first)) = record {
+            initial.check(&first)?;
+        }
         if is_log_empty {
             initial.record(Record::Pending);
         }
-        Some(initial)
+        Ok(Some(initial))
     }
 
     /// Fails if `entry` is the mark of another initial state. Blocks.
-    ///
-    /// This is not damage, and is never repaired: either state may hold the only copy of some rows.
     pub(super) fn compare(&self, entry: &Entry) -> Result<()> {
         let Some(first) = Outline::in_mark(entry) else { return Ok(()) };
-        if !self.own.matches(&first) {
-            return Err(Error::invalid(format!(
-                "this node's initial state differs from the one that the cluster began with ({}). Nothing was applied to \
-                 it. To start a cluster from an existing database, stop all nodes, keep only that database in one data \
-                 directory, run the `adopt` command there (recovery::adopt), and add the others with empty directories. \
-                 To keep the cluster's state instead, move this data directory aside, run `snapshot make` on the other \
-                 members after a write, and replace this member",
-                self.own.difference(&first)
-            )));
+        let checked = self.check(&first);
+        self.record(if checked.is_ok() { Record::Accepted(self.own) } else { Record::Refused(first) });
+        checked
+    }
+
+    /// A difference is not damage, and is never repaired: either state may hold the only copy of some rows.
+    fn check(&self, first: &Outline) -> Result<()> {
+        if self.own.matches(first) {
+            return Ok(());
         }
-        self.record(Record::Accepted(self.own));
-        Ok(())
+        Err(Error::invalid(format!(
+            "this node's initial state differs from the one that the cluster began with ({}). Nothing was applied to \
+             it. To start a cluster from an existing database, stop all nodes, keep only that database in one data \
+             directory, run the `adopt` command there (recovery::adopt), and add the others with empty directories. \
+             To keep the cluster's state instead, move this data directory aside, run `snapshot make` on the other \
+             members after a write, and replace this member",
+            self.own.difference(first)
+        )))
     }
 
     /// A node must also run on a full disk, so a failure is only logged.
@@ -173,13 +180,15 @@ fn len_of(machine: &dyn StateMachine) -> u64 {
     catch(|| machine.len()).map_or(0, |len| len as u64)
 }
 
-/// The file `INITIAL_STATE`: `version u8 = 1 | incarnation u128 | the outline, once accepted | checksum u32`.
+/// The file `INITIAL_STATE`: `version u8 = 1 | incarnation u128 | the outline if accepted, or the log's mark if refused | checksum u32`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Record {
     /// The directory has not reached the mark yet.
     Pending,
     /// The log continues this state.
     Accepted(Outline),
+    /// The log began with this state, and the directory had another one.
+    Refused(Outline),
 }
 
 impl Record {
@@ -200,7 +209,11 @@ impl Record {
     fn encode(self, incarnation: u128) -> Vec<u8> {
         let mut out = vec![FILE_VERSION];
         out.put_u128_le(incarnation);
-        self.accepted().iter().for_each(|outline| outline.encode(&mut out));
+        match self {
+            Self::Pending => {}
+            Self::Accepted(own) => own.encode(&mut out),
+            Self::Refused(first) => out.put_slice(&first.to_mark()),
+        }
         let sum = checksum(&[&out]);
         out.put_u32_le(sum);
         out
@@ -209,7 +222,11 @@ impl Record {
     fn decode(bytes: &[u8], incarnation: u128) -> Option<Self> {
         let record = match bytes.get(1 + size_of::<u128>()..bytes.len().checked_sub(size_of::<u32>())?)? {
             [] => Self::Pending,
-            outline => Self::Accepted(Outline::decode(outline).ok()?),
+            // No mark has the length of an outline.
+            body => match Outline::decode(body) {
+                Ok(own) => Self::Accepted(own),
+                Err(_) => Self::Refused(Outline::decode(body.strip_prefix(&PREFIX)?).ok()?),
+            },
         };
         (record.encode(incarnation) == bytes).then_some(record)
     }
@@ -231,7 +248,10 @@ mod tests {
             assert_eq!(Outline::in_mark(&Entry::new(3, 2, EntryKind::Noop, mark.clone())), Some(outline));
             assert_eq!(Outline::in_mark(&Entry::new(3, 2, EntryKind::Command, mark)), None);
         }
-        for (record, outline) in [(Record::Pending, &[][..]), (Record::Accepted(HASHED), &hashed)] {
+        let mark = [&[1, 32][..], &hashed].concat();
+        for (record, outline) in
+            [(Record::Pending, &[][..]), (Record::Accepted(HASHED), &hashed[..]), (Record::Refused(HASHED), &mark[..])]
+        {
             let mut golden = [&[1][..], &7_u128.to_le_bytes(), outline].concat();
             golden.extend(checksum(&[&golden]).to_le_bytes());
             assert_eq!(record.encode(7), golden);

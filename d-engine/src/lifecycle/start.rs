@@ -146,8 +146,10 @@ async fn run(setup: Setup) -> Started {
                 Versions::open(dir, version_of(&*machine), recovered.snapshots.needed_version(), applied > 0);
             let versions =
                 versions.inspect_err(|_| drop(machine.stop())).map_err(StartupStep::OpeningDirectory.failed())?;
-            let replay_guard = held.first().and_then(|dir| ReplayGuard::begin(dir, &recovered.names, &state, applied));
             let initial_state = measure_initial_state(&*machine, &recovered, held.first(), &*clock);
+            let initial_state =
+                initial_state.inspect_err(|_| drop(machine.stop())).map_err(StartupStep::StartingMachine.failed())?;
+            let replay_guard = held.first().and_then(|dir| ReplayGuard::begin(dir, &recovered.names, &state, applied));
             let machine = super::access_guard::guard(machine, &recovered.names);
             Ok::<_, StartupError>((recovered, journal, machine, replay_guard, versions, initial_state))
         };
@@ -277,9 +279,9 @@ fn measure_initial_state(
     found: &Recovered,
     dir: Option<&OpenDirectory>,
     clock: &dyn Clock,
-) -> Option<InitialState> {
+) -> d_engine_core::Result<Option<InitialState>> {
     if found.names.state_machine == KEY_VALUE_MACHINE || found.applied.at.index > 0 {
-        return None;
+        return Ok(None);
     }
     let incarnation = found.core.status(clock.now()).identity.incarnation;
     let place = dir.filter(|dir| dir.is_open()).map(|dir| (dir.clone(), incarnation));

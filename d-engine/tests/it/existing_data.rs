@@ -74,9 +74,12 @@ impl Site {
         node
     }
 
+    fn founding(&self, id: u64) -> NodeConfig {
+        self.config(id).peers((1..=3).map(|id| (id, in_process(id)))).new_cluster().automatic_repair(true)
+    }
+
     async fn founder(&self, id: u64) -> Node {
-        let config = self.config(id).peers((1..=3).map(|id| (id, in_process(id)))).new_cluster().automatic_repair(true);
-        self.builder(config).start().await.unwrap()
+        self.builder(self.founding(id)).start().await.unwrap()
     }
 
     fn has_copy(&self, id: u64) -> bool {
@@ -242,18 +245,15 @@ async fn a_founder_with_other_rows_stops_before_the_first_command_and_is_not_rep
         one.wait_ready(WITHIN).await.unwrap();
         eventually(|| one.propose("new")).await;
         assert_eq!(count_on(&two).await, 101);
-        let mut three = three;
-        for is_last in [false, true] {
-            until("node 3 stops", || three.status().failure.is_some()).await;
-            let why = three.status().failure.unwrap();
-            assert!(why.contains("initial state differs") && why.contains("`adopt`"), "{why}");
-            let _ = three.shutdown().await;
-            assert_eq!(site.content(3), odd);
-            if !is_last {
-                drop(three);
-                three = site.founder(3).await;
-            }
-        }
+        until("node 3 stops", || three.status().failure.is_some()).await;
+        let why = three.status().failure.unwrap();
+        assert!(why.contains("initial state differs") && why.contains("`adopt`"), "{why}");
+        let _ = three.shutdown().await;
+        drop(three);
+        // If it ran again after a purge of the log, it would receive a snapshot instead of the mark.
+        let refusal = site.refusal(site.founding(3)).await;
+        assert!(refusal.contains("initial state differs") && refusal.contains("`adopt`"), "{refusal}");
+        assert_eq!(site.content(3), odd);
         assert!(!site.dir(3).join("damaged").exists() && !site.dir(3).join("REPAIR").exists());
     }))
     .await;
