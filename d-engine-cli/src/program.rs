@@ -110,14 +110,25 @@ pub(crate) fn builder(config: NodeConfig) -> NodeBuilder {
 /// Like [`stores`], for a temporary copy of an archive's state. It fails unless the program opens its state machine in the directory
 /// that it is given, because any other state machine may be the one that a node is using.
 pub(crate) fn temporary_stores(dir: &Path) -> Result<NodeStores, Error> {
-    let builder = builder(NodeConfig::for_dir(dir).engine(Engine::File));
+    stores_within(dir, builder(NodeConfig::for_dir(dir).engine(Engine::File)))
+}
+
+fn stores_within(dir: &Path, builder: NodeBuilder) -> Result<NodeStores, Error> {
     if !builder.opens_state_machine() {
         return Err(Error::unsupported(
             "this program cannot load the archive's state machine; run `snapshot inspect` with a program that passes it to \
              NodeBuilder::open_state_machine",
         ));
     }
-    builder.into_stores()
+    let stores = builder.into_stores()?;
+    // A database at a fixed path or on a server may hold data without a last applied entry, as it does before its adoption.
+    if !std::fs::read_dir(dir.join("state")).is_ok_and(|mut files| files.next().is_some()) {
+        return Err(Error::unsupported(
+            "the state machine created no file in the directory that it was opened with, so installing the archive could \
+             overwrite a database elsewhere",
+        ));
+    }
+    Ok(stores)
 }
 
 /// Returns a function that opens the stores in a directory, for a backup, a restore or a recovery.
@@ -126,5 +137,52 @@ pub(crate) fn stores(engine: Engine, options: StorageOptions) -> impl Fn(&Path) 
         let mut config = NodeConfig::for_dir(dir).engine(engine);
         config.storage.options = options.clone();
         builder(config).into_stores()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use d_engine::state_machine::{Bytes, InMemory, InMemoryState};
+
+    use super::*;
+
+    struct Nothing;
+
+    impl InMemoryState for Nothing {
+        const MACHINE_NAME: &'static str = "nothing";
+
+        fn apply(&mut self, _: &[u8]) -> Bytes {
+            Bytes::new()
+        }
+
+        fn query(&self, _: &[u8]) -> Bytes {
+            Bytes::new()
+        }
+
+        fn save(&self) -> Vec<u8> {
+            Vec::new()
+        }
+
+        fn restore(_: &[u8]) -> d_engine::Result<Self> {
+            Ok(Self)
+        }
+    }
+
+    #[test]
+    fn a_state_machine_that_ignores_its_directory_gets_no_temporary_copy() {
+        for uses_directory in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let open = move |state: &Path| -> Result<InMemory<Nothing>, Error> {
+                std::fs::create_dir_all(state)?;
+                if uses_directory {
+                    std::fs::write(state.join("database"), "")?;
+                }
+                Ok(InMemory::new(Nothing))
+            };
+            let builder = Node::builder(NodeConfig::for_dir(dir.path()).engine(Engine::File)).open_state_machine(open);
+            let refusal = stores_within(dir.path(), builder).err().map(|error| error.to_string());
+            assert_eq!(refusal.is_none(), uses_directory, "{refusal:?}");
+            assert!(refusal.is_none_or(|why| why.contains("created no file")));
+        }
     }
 }
