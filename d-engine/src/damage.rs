@@ -77,6 +77,8 @@ pub(crate) struct Marker {
 
 const VERSION: &str = "d-engine repair 1";
 const VOTER: &str = " voter";
+/// Part of the reason in a marker if the running node has read its state twice, and has met the damage both times.
+pub(crate) const STATE_UNREADABLE: &str = "cannot read the state";
 /// Follows the later stages of a diverged replica. Version 0.3.1 cannot parse it, and rejoins.
 const DIVERGED: &str = " diverged";
 const STAGES: [(&str, Stage); 8] = [

@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 use super::from_peer::Intact;
 use super::{Repair, diagnosis};
 use crate::backend::Storage;
-use crate::damage::{Damage, Journal, Marker, Method, is_damage, unless_panic};
+use crate::damage::{Damage, Journal, Marker, Method, STATE_UNREADABLE, is_damage, unless_panic};
 use crate::data_dir::quarantine::has_room;
 use crate::error::{StartupStep, blocking};
 use crate::open::Parts;
@@ -77,16 +77,20 @@ impl Repair<'_> {
             return Ok(Finding::Usable);
         }
         let (parts, config, runtime) = (parts.closed(), self.config.clone(), Handle::current());
+        let is_confirmed = damage == Damage::State && self.marker.why.contains(STATE_UNREADABLE);
         let scrubbed = blocking(StartupStep::RepairingDirectory.phrase(), move || {
             let dir = &config.node.data_dir;
+            let mut recorder = Recorder { journal: Journal::open(dir), has_read: false };
             let scrubbed = match damage {
-                Damage::State => scrub_state(parts, storage, &config)?,
+                Damage::State => scrub_state(parts, storage, &config, &mut recorder)?,
                 _ => unless_panic(dir, || {
-                    storage.meta.scrub(&mut Recorder(Journal::open(dir)))?;
-                    runtime.block_on(storage.log.scrub(&mut Recorder(Journal::open(dir))))
+                    storage.meta.scrub(&mut recorder)?;
+                    runtime.block_on(storage.log.scrub(&mut recorder))
                 }),
             };
             match scrubbed {
+                // The default scrub succeeds without reading, which disproves nothing.
+                Ok(()) if is_confirmed && !recorder.has_read => Ok(Finding::Usable),
                 Ok(()) => Ok(Finding::Readable),
                 Err(error) if damage == Damage::State && is_damage(&error) => Ok(Finding::Usable),
                 Err(error) => Err(StartupStep::RepairingDirectory.failed()(error)),
@@ -101,25 +105,34 @@ impl Repair<'_> {
 }
 
 /// Opens and scrubs the state machine. The inner result is that of the scrub.
-fn scrub_state(mut parts: Parts, storage: Storage, config: &NodeConfig) -> Result<Result<()>, StartupError> {
+fn scrub_state(
+    mut parts: Parts,
+    storage: Storage,
+    config: &NodeConfig,
+    recorder: &mut Recorder,
+) -> Result<Result<()>, StartupError> {
     parts.storage = Some(storage);
     parts.open_missing(config, true)?;
     let ((_storage, machine), dir) = (parts.finish(config)?, &config.node.data_dir);
     Ok(unless_panic(dir, || {
         machine.start()?;
-        machine.scrub(&mut Recorder(Journal::open(dir))).and(machine.stop())
+        machine.scrub(recorder).and(machine.stop())
     }))
 }
 
 /// Scrubs at full speed, and records what the stores repair.
-struct Recorder(Journal);
+struct Recorder {
+    journal: Journal,
+    has_read: bool,
+}
 
 impl Scrubber for Recorder {
-    fn pace(&mut self, _: usize) -> Result<()> {
+    fn pace(&mut self, bytes: usize) -> Result<()> {
+        self.has_read |= bytes > 0;
         Ok(())
     }
 
     fn repaired(&mut self, damage: Error) {
-        self.0.record(Method::Rebuild, damage.to_string());
+        self.journal.record(Method::Rebuild, damage.to_string());
     }
 }

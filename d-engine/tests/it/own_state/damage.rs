@@ -60,7 +60,16 @@ async fn an_archive_of_links_is_verified_only_if_its_own_data_was_read() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_snapshots_find_damage_hands_over_and_is_repaired() {
-    let control = Arc::new(Control { is_durable: true, scrubs: true, checks_snapshots: true, ..Control::default() });
+    repairs_damage_that_a_snapshot_finds(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scrub_that_reads_nothing_does_not_prevent_that_repair() {
+    repairs_damage_that_a_snapshot_finds(false).await;
+}
+
+async fn repairs_damage_that_a_snapshot_finds(scrubs: bool) {
+    let control = Arc::new(Control { is_durable: true, scrubs, checks_snapshots: true, ..Control::default() });
     let cluster = purged(3, &control).await;
     let leader = cluster.wait_for_leader().await.unwrap();
     let id = leader.id();

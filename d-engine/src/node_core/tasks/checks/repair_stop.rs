@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::is_majority;
 use crate::NodeConfig;
-use crate::damage::{Damage, Marker, REREAD_INTERVAL, space_advice};
+use crate::damage::{Damage, Marker, REREAD_INTERVAL, STATE_UNREADABLE, space_advice};
 use crate::data_dir::quarantine::{check_limit, has_room};
 use crate::event_loop::EventLoop;
 use crate::node_core::NodeCore;
@@ -168,7 +168,7 @@ pub(crate) async fn watch_unreadable_state(node: Weak<NodeCore>, reader: Reader)
             let Some((seen, _)) = last_failure() else { break };
             reader.read_again(&node).await;
             if let Some((_, error)) = last_failure().filter(|(number, _)| *number > seen) {
-                let why = format!("{} cannot read the state: {error}", reader.name());
+                let why = format!("{} {STATE_UNREADABLE}: {error}", reader.name());
                 let remedy = node.stop_for_repair(Damage::State, why.clone(), Rebuild::Unverified).await;
                 reported = Some(format!("{why}. {remedy}"));
                 view.note_damage(reported.clone());
