@@ -318,7 +318,7 @@ fn run_accidents(arguments: &Arguments) -> ExitCode {
             backup: arguments.backup,
         };
         match arguments.life.are_selected() {
-            true => arguments.life.run(&common, arguments.seed),
+            true => arguments.life.run(&common, arguments.seed, arguments.large.documents),
             false => arguments.accidents.run(&common),
         }
     });

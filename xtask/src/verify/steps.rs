@@ -700,6 +700,12 @@ pub(super) const STEPS: &[Step] = &[
         "clusters stay apart and whole through 24 walks of 25 operations",
         Programs(&["chaos --json --life=24 --seed={1000+24r} --engine={engines}"]),
     ),
+    on_rocksdb(
+        Accidents,
+        "life-documents",
+        "the document store loses nothing through 25 walks with full disks, upgrades and downgrades",
+        Programs(&["chaos --json --life=25 --documents --steps=12 --seed={1000+25r}"]),
+    ),
     accidents!(1),
     accidents!(2),
     accidents!(3),

@@ -1,7 +1,9 @@
 //! `--life`: seeded walks through a cluster's life, under load and next to a second cluster.
 //!
 //! `steps` does what operators do, `operator` follows the advice of waiting nodes and checks the rules, and `world` has the machines.
+//! `documents` has the steps and checks of `--documents`.
 
+mod documents;
 mod operator;
 mod steps;
 mod world;
@@ -22,7 +24,7 @@ use world::World;
 #[command(next_help_heading = "Walks")]
 pub(crate) struct Walks {
     /// Takes this many clusters through random changes of their members, machines and disks. Requires Linux, cc and a user namespace
-    #[arg(long, value_name = "WALKS", num_args = 0..=1, default_missing_value = "8", group = "trials", conflicts_with_all = [
+    #[arg(long, value_name = "WALKS", num_args = 0..=1, default_missing_value = "8", groups = ["trials", "any_machine"], conflicts_with_all = [
         "upgrade_from", "etcd", "app", "secure", "degraded", "memory_mib", "sabotage", "damage", "only", "faults",
         "operations", "minutes", "nodes", "keep_members", "pause_ms", "backup",
     ])]
@@ -49,7 +51,7 @@ impl Walks {
     }
 
     /// Returns whether all walks have passed. They have consecutive seeds.
-    pub(crate) fn run(&self, common: &Common, seed: Option<u64>) -> io::Result<bool> {
+    pub(crate) fn run(&self, common: &Common, seed: Option<u64>, has_documents: bool) -> io::Result<bool> {
         tmpfs::enter_namespace()?;
         let directory = tempfile::Builder::new().prefix("d-engine-life-").tempdir()?;
         let rig = Rig::new(common.program, directory.path(), Duration::from_secs(60), false)?;
@@ -59,12 +61,14 @@ impl Walks {
             let _runtime = rig.runtime.enter();
             while let Some(number) = Some(next.fetch_add(1, Ordering::Relaxed)).filter(|number| *number < walks) {
                 let (seed, started, mut story) = (first.wrapping_add(number), Instant::now(), Vec::new());
-                match self.walk(&rig, common, seed, &mut story) {
+                match self.walk(&rig, common, seed, has_documents, &mut story) {
                     Ok(()) => eprintln!("ok      seed {seed}, {} s", started.elapsed().as_secs()),
                     Err(Violation { rule, what, detail }) => {
                         failed.fetch_add(1, Ordering::Relaxed);
                         eprintln!(
-                            "FAILED  --life 1 --seed {seed}: {}\n        {rule:?}: {what}: {detail}",
+                            "FAILED  --life 1 --steps {}{} --seed {seed}: {}\n        {rule:?}: {what}: {detail}",
+                            self.steps,
+                            if has_documents { " --documents" } else { "" },
                             story.join(", ")
                         );
                     }
@@ -85,13 +89,14 @@ impl Walks {
         Ok(failed == 0)
     }
 
-    fn walk(&self, rig: &Rig, common: &Common, seed: u64, story: &mut Vec<String>) -> Checked {
+    fn walk(&self, rig: &Rig, common: &Common, seed: u64, has_documents: bool, story: &mut Vec<String>) -> Checked {
         let engine = common.engines.get((seed / 4) as usize % common.engines.len().max(1));
-        let mut world = World::new(rig, seed, engine)?;
+        let mut world = World::new(rig, seed, engine, has_documents)?;
         story.push(format!("{:?}", world.plan));
         steps::form(&mut world, self.mixed_with.as_ref().filter(|_| seed.is_multiple_of(4)))?;
+        let mut planned = has_documents.then(|| documents::plan(&mut world.random, self.steps)).into_iter().flatten();
         for _ in 0..self.steps {
-            let (name, step) = steps::STEPS[world.random.usize(..steps::STEPS.len())];
+            let (name, step) = planned.next().unwrap_or_else(|| steps::STEPS[world.random.usize(..steps::STEPS.len())]);
             let victim = world.random.choice(world.voters()).expect("a cluster has voters");
             story.push(format!("{name} {victim}"));
             step(&mut world, victim)?;

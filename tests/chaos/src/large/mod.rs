@@ -32,7 +32,7 @@ const MEMORY_MIB: u64 = 208;
 pub(crate) struct Large {
     /// Stores four times the memory limit (--memory-mib) on a disk backend (--engine; redb by default), and runs each operation
     /// that touches much of it; no node may abort
-    #[arg(id = "large", long = "large", conflicts_with_all = [
+    #[arg(id = "large", long = "large", group = "any_machine", conflicts_with_all = [
         "upgrade_from", "etcd", "app", "secure", "degraded", "sabotage", "damage", "backup", "only", "faults", "operations",
         "minutes", "nodes", "keep_members", "pause_ms", "trials",
     ])]
@@ -43,8 +43,8 @@ pub(crate) struct Large {
     /// Runs the phases of --large only with history off, or only with history on
     #[arg(long, value_enum, requires = "large")]
     history: Option<History>,
-    /// Runs --large on the document store of examples/rocksdb-cluster, a state machine with its own database
-    #[arg(long, requires = "large", conflicts_with_all = ["history", "engine"])]
+    /// Runs --large or --life on the document store of examples/rocksdb-cluster, a state machine with its own database
+    #[arg(long, requires = "any_machine", conflicts_with_all = ["history", "engine", "mixed_with"])]
     pub(crate) documents: bool,
 }
 

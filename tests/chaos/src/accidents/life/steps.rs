@@ -13,7 +13,7 @@ use super::operator::{check, eventually, insist, last_error, require, settle, se
 use super::world::{Layout, World};
 use crate::accidents::findings::Rule;
 
-type Step = fn(&mut World, usize) -> Checked;
+pub(super) type Step = fn(&mut World, usize) -> Checked;
 
 pub(super) const STEPS: &[(&str, Step)] = &[
     ("add", |world, _| add(world, false)),
@@ -88,20 +88,20 @@ fn retire(world: &mut World) -> io::Result<()> {
     world.removed.take().map_or(Ok(()), |host| world.release_name(host))
 }
 
-fn admit(world: &mut World, host: usize) -> Checked {
+pub(super) fn admit(world: &mut World, host: usize) -> Checked {
     configure(world, &[host], &world.voters());
     world.members.insert(host);
     Ok(world.start(host)?)
 }
 
-fn add(world: &mut World, is_learner: bool) -> Checked {
+pub(super) fn add(world: &mut World, is_learner: bool) -> Checked {
     make_room(world)?;
     let host = world.add_host()?;
     world.hosts[host].is_learner = is_learner && world.run("config reference")?.contains("| `learner`");
     admit(world, host)
 }
 
-fn make_room(world: &mut World) -> Checked {
+pub(super) fn make_room(world: &mut World) -> Checked {
     let learner = world.members.iter().copied().find(|host| world.hosts[*host].is_learner);
     if world.members.len() < MEMBERS_MAX { Ok(()) } else { remove(world, learner.unwrap_or(world.voters()[1])) }
 }
@@ -121,7 +121,7 @@ fn add_used(world: &mut World, _: usize) -> Checked {
     Ok(world.start(host)?)
 }
 
-fn remove(world: &mut World, host: usize) -> Checked {
+pub(super) fn remove(world: &mut World, host: usize) -> Checked {
     if world.voters().len() <= 3 && !world.hosts[host].is_learner {
         add(world, false)?;
         settle(world)?;
@@ -144,7 +144,7 @@ fn replace(world: &mut World, host: usize) -> Checked {
     Ok(())
 }
 
-fn transfer(world: &mut World, host: usize) -> Checked {
+pub(super) fn transfer(world: &mut World, host: usize) -> Checked {
     insist(world, &format!("leader transfer {}", world.hosts[host].id)).map(drop)
 }
 
@@ -257,7 +257,7 @@ fn edit_seeds(world: &mut World, _: usize) -> Checked {
 }
 
 /// All volumes but one are lost, and the emptied nodes run next to the survivor before it is recovered.
-fn recover(world: &mut World, _: usize) -> Checked {
+pub(super) fn recover(world: &mut World, _: usize) -> Checked {
     let (survivor, mut others) = (world.voters()[0], leave_behind(world)?);
     others.retain(|host| *host != survivor);
     others.iter().try_for_each(|host| world.empty(*host))?;
@@ -272,7 +272,7 @@ fn recover(world: &mut World, _: usize) -> Checked {
     start_all(world, world.members.clone())
 }
 
-fn restore(world: &mut World, _: usize) -> Checked {
+pub(super) fn restore(world: &mut World, _: usize) -> Checked {
     let (members, archive) = (leave_behind(world)?, world.directory.join("disk/archive").display().to_string());
     insist(world, &format!("snapshot save {archive}"))?;
     members.iter().try_for_each(|host| world.empty(*host))?;
