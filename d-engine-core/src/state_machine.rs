@@ -203,7 +203,7 @@ pub trait StateMachine: Send + Sync + 'static {
         }
     }
 
-    /// Returns the version of this state machine, which starts at 1. Raise it when you add a command or change the effect of one, and
+    /// Returns the version of this state machine, which starts at 1. Raise it when you add a command, and
     /// return the new version for that command from [`describe_command`](Self::describe_command).
     fn machine_version(&self) -> u32 {
         self.wrapped().map_or(1, StateMachine::machine_version)
