@@ -8,6 +8,7 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use d_engine_core::platform;
 use d_engine_core::space::{Margins, Volume};
 use d_engine_core::sync::lock;
 use d_engine_net::{ClientError, Connection, FailureKind, ReadMode};
@@ -187,8 +188,11 @@ fn full_disk(world: &mut World, host: usize) -> Checked {
 /// Lets another file grow until the node is just short of space.
 fn fill(world: &World, host: usize) -> io::Result<()> {
     let file = File::options().create(true).append(true).open(world.volume(host).join("other"))?;
+    // The node counts its reserve as free space, and releases it at times. Taking that too would need more deletions.
+    let reserve = || fs::metadata(world.data(host).join("RESERVE")).map_or(0, |it| platform::allocated_bytes(&it));
+    let held = reserve();
     let volume = Volume::of(&world.volume(host)).ok_or_else(|| io::Error::other("the disk cannot be measured"))?;
-    match (volume.free + (1 << 20)).saturating_sub(Margins::on(volume, true).headroom) {
+    match Margins::on(volume, true).spare(volume.free + held.min(reserve()) + (1 << 20)) {
         0 => Ok(()),
         more => Ok(rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), file.metadata()?.len(), more)?),
     }
