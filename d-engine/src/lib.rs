@@ -79,6 +79,7 @@
 //! | [The key-value store](KeyValue) | Keys, transactions, watches, leases, or [locks and elections](coordination) |
 //! | [`app::App`] | Your own commands, with typed tables, events and timers |
 //! | [`InMemoryState`](state_machine::InMemoryState) | Your own data structure, if it fits in memory |
+//! | [`OnDiskState`](state_machine::OnDiskState) | Your own database, such as SQLite or RocksDB |
 //! | [`StateMachine`] | Your own storage and snapshot format |
 //!
 //! # Backends
@@ -144,6 +145,7 @@ mod lifecycle;
 pub mod metrics;
 mod node;
 mod node_core;
+mod on_disk;
 mod open;
 mod rebuild;
 mod remote;
@@ -306,8 +308,15 @@ pub mod trace {
 /// A write that fails with [`ClientError::Unknown`] may or may not have been applied. `Client` retries key-value writes within a session,
 /// so the built-in store applies each of them at most once. This guarantee does not extend to custom state machines: a command that is
 /// submitted again can be applied twice, so make commands idempotent or deduplicate them in the state machine.
+/// [`OnDisk`](state_machine::OnDisk#retries) does that for commands that have an ID.
 pub mod state_machine {
+    #[doc = include_str!("on_disk/by_hand.md")]
+    pub mod by_hand {}
+
     pub use crate::builder::SharedStateMachine;
+    pub use crate::on_disk::{OnDisk, OnDiskHandle, OnDiskState};
+    #[cfg(feature = "test-suite")]
+    pub use crate::on_disk::{OnDiskBuilder, OnDiskLaws};
     pub use d_engine_core::{
         ApplyResult, Bytes, CommandInfo, DigestView, Entry, EntryKind, Error, InMemory, InMemoryState,
         KEY_VALUE_MACHINE, LogId, Result, SnapshotChecksum, SnapshotMetadata, SnapshotView, StateDigest, StateMachine,

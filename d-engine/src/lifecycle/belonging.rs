@@ -49,10 +49,12 @@ pub(crate) fn admit(dir: &Path, meta: &dyn MetaStore, expected: Option<&Expected
 ///
 /// Such a state counts as damaged, because the log can rebuild the right one.
 pub(crate) fn claim_state(dir: &Path, machine: &dyn StateMachine, cluster: u128) -> Result<(), Error> {
+    // Also without a cluster: this fails for a database that must be adopted first.
+    let recorded = unless_panic(dir, || machine.recorded_cluster())?;
     if cluster == 0 {
         return Ok(());
     }
-    if let Some(other) = unless_panic(dir, || machine.recorded_cluster())?.filter(|other| *other != cluster) {
+    if let Some(other) = recorded.filter(|other| *other != cluster) {
         let state = if machine.key_value_counts().is_some() { "key-value data" } else { "state" };
         return Err(Error::corrupt(format!(
             "{}: the {state} belongs to cluster {other:032x}, but the log belongs to cluster {cluster:032x}{REBUILD_REMEDY}",

@@ -48,6 +48,7 @@ mod membership;
 mod membership_grpc;
 mod missing_parts;
 mod network;
+mod on_disk;
 mod overload;
 #[cfg(unix)]
 mod own_state;

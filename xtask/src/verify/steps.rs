@@ -320,8 +320,8 @@ pub(super) const STEPS: &[Step] = &[
     step(
         Packages,
         "sqlite",
-        "the SQLite example passes the laws",
-        Tests("--locked -p unify-features -p custom-storage-engine"),
+        "the SQLite examples pass the laws",
+        Tests("--locked -p unify-features -p custom-storage-engine -p sqlite-cluster"),
     ),
     step(
         Packages,
@@ -412,7 +412,7 @@ pub(super) const STEPS: &[Step] = &[
         Tests(concat!(
             tools!(),
             "--config=profile.dev.package.libsqlite3-sys.opt-level=2 --config=profile.dev.package.rusqlite.opt-level=2 \
-             -p custom-storage-engine --tests",
+             -p custom-storage-engine -p sqlite-cluster --tests",
             timed!()
         )),
     ),
