@@ -105,6 +105,7 @@ jobs:
           - { lane: accidents, steps: --only accidents-5 }
           - { lane: accidents, steps: --only accidents-6 }
           - { lane: accidents, steps: --only life }
+          - { lane: accidents, steps: --only life-documents }
     steps:
       - uses: actions/checkout@v4
         with:
