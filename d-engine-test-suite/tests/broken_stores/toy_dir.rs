@@ -89,7 +89,7 @@ pub(crate) fn replace(dir: &Path, name: &str, bytes: &[u8]) -> std::io::Result<F
 /// What keeps others out.
 enum Lock {
     /// The system's lock on a file, which goes with the process.
-    System { _file: File },
+    System(File),
     /// Nobody is kept out.
     None,
     /// A name in the memory of this process.
@@ -119,7 +119,7 @@ impl Lock {
             };
         }
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(dir.join("lock"))?;
-        if file.try_lock().is_ok() { Ok(Self::System { _file: file }) } else { locked() }
+        if file.try_lock().is_ok() { Ok(Self::System(file)) } else { locked() }
     }
 }
 
@@ -128,7 +128,9 @@ impl Drop for Lock {
         match self {
             Self::InMemory(path) => drop(OPEN.lock().unwrap().remove(path)),
             Self::ByName(path) => drop(fs::remove_file(path)),
-            Self::System { .. } | Self::None => {}
+            // Closing the file is not enough, because other tests start processes that share the lock between fork and exec.
+            Self::System(file) => drop(file.unlock()),
+            Self::None => {}
         }
     }
 }
