@@ -2,6 +2,7 @@
 //!
 //! The one place of this crate that opens files: a snapshot is written where the engine says.
 
+use std::any::Any;
 use std::fs::File;
 use std::future::poll_fn;
 use std::io::{self, BufWriter, Seek};
@@ -95,6 +96,13 @@ pub trait InMemoryState: Sized + Send + Sync + 'static {
     /// Return an error if the bytes cannot be decoded. The replica then keeps its current state and stops.
     fn restore(saved: &[u8]) -> Result<Self, Error>;
 
+    /// Moves the fields that are not replicated, such as channels to the rest of the program, from `old` into this newly
+    /// [restored](InMemoryState::restore) state, which then replaces `old`. `restore` fills those fields with placeholders.
+    ///
+    /// Readers wait until the replacement is complete, so this is also the place to tell the program that its whole state has changed.
+    /// A panic stops the replica.
+    fn keep_handles(&mut self, _old: &mut Self) {}
+
     /// Validates a command before it is proposed. Every replica must be able to apply a command that passes.
     ///
     /// # Errors
@@ -147,6 +155,16 @@ impl<S: InMemoryState> InMemory<S> {
         Self { replica: RwLock::new(replica), initial: saved }
     }
 
+    /// Calls `query` with this replica's state, on the calling thread. No commands are applied while it runs.
+    ///
+    /// The replica may be behind the cluster, so first await `read_barrier` on the node that runs this state machine.
+    ///
+    /// # Errors
+    /// Fails if a panic has left the state partly changed.
+    pub fn read<T>(&self, query: impl FnOnce(&S) -> T) -> Result<T> {
+        self.replica().sound().map(query)
+    }
+
     fn replica(&self) -> RwLockReadGuard<'_, Replica<S>> {
         read_lock(&self.replica)
     }
@@ -162,10 +180,14 @@ impl<S: InMemoryState> InMemory<S> {
     }
 
     fn replace(&self, Saved { header, state }: &Saved) -> Result<()> {
-        let state = catch_unwind(|| S::restore(state)).map_err(|panic| {
-            Error::backend(format!("the state machine panicked while restoring a snapshot: {}", panic_message(&*panic)))
-        })??;
+        let panicked = |panic: Box<dyn Any + Send>| {
+            format!("the state machine panicked while restoring a snapshot: {}", panic_message(&*panic))
+        };
+        let mut state = catch_unwind(|| S::restore(state)).map_err(|panic| Error::backend(panicked(panic)))??;
         let mut replica = self.replica_mut();
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| state.keep_handles(&mut replica.state))) {
+            return Err(Error::backend(replica.failure.insert(panicked(panic)).clone()));
+        }
         let runs = replica.runs;
         *replica = Replica { state, applied: header.last_included, commands: header.revision, runs, failure: None };
         Ok(())

@@ -140,11 +140,68 @@ fn a_command_that_panics_stops_the_replica_and_nothing_of_its_chunk_is_seen() {
     assert!(error.to_string().contains("command 1.3: assertion"), "{error}");
     assert_eq!(machine.last_applied(), LogId::new(1, 1));
     assert!(machine.get(b"ann").is_err() && machine.read_at("all".into()).is_err());
+    assert!(machine.read(|senders| senders.0.len()).is_err());
     assert!(machine.begin_snapshot().is_err(), "half a chunk would travel to other replicas");
     assert!(now(machine.apply(vec![command(2, "ann")])).is_err());
 
     now(machine.apply_snapshot_from_file(&metadata, path)).unwrap();
     assert_eq!(machine.get(b"ann").unwrap().unwrap(), b"1", "a snapshot makes it sound again");
+}
+
+/// Sends its length to the program after each change.
+struct Announcing {
+    text: Vec<u8>,
+    lengths: Option<std::sync::mpsc::Sender<usize>>,
+}
+
+impl Announcing {
+    fn announce(&self) {
+        self.lengths.as_ref().unwrap().send(self.text.len()).unwrap();
+    }
+}
+
+impl InMemoryState for Announcing {
+    fn apply(&mut self, command: &[u8]) -> Bytes {
+        self.text.extend(command);
+        self.announce();
+        Bytes::new()
+    }
+
+    fn query(&self, _: &[u8]) -> Bytes {
+        self.save().into()
+    }
+
+    fn save(&self) -> Vec<u8> {
+        self.text.clone()
+    }
+
+    fn restore(saved: &[u8]) -> Result<Self> {
+        Ok(Self { text: saved.into(), lengths: None })
+    }
+
+    fn keep_handles(&mut self, old: &mut Self) {
+        self.lengths = old.lengths.take();
+        self.announce();
+    }
+}
+
+#[test]
+fn the_handles_of_a_state_survive_an_installation_and_a_reset() {
+    let (sender, lengths) = std::sync::mpsc::channel();
+    let machine = InMemory::new(Announcing { text: Vec::new(), lengths: Some(sender) });
+    now(machine.apply(vec![command(1, "ann")])).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let (metadata, path) = snapshot(&machine, dir.path());
+    now(machine.reset()).unwrap();
+    now(machine.apply_snapshot_from_file(&metadata, path)).unwrap();
+    now(machine.apply(vec![command(2, "e")])).unwrap();
+    assert_eq!(Vec::from_iter(lengths.try_iter()), [3, 0, 3, 4]);
+    assert_eq!(machine.read(|state| state.text.clone()).unwrap(), b"anne");
+
+    drop(lengths);
+    let error = now(machine.reset()).unwrap_err();
+    assert!(error.to_string().contains("panicked while restoring"), "{error}");
+    assert!(machine.read(|_| ()).is_err(), "the old state has lost its handles");
 }
 
 #[test]
