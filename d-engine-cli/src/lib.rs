@@ -29,6 +29,7 @@ mod mistyped;
 mod program;
 mod serve;
 mod store;
+mod task;
 
 use std::pin::Pin;
 use std::process::ExitCode;
@@ -42,6 +43,7 @@ use common::output::{self, Format};
 use common::streams;
 use key_value::KeyValue;
 pub use program::Cli;
+pub use task::Serving;
 
 /// How long the process waits at its end for output and background work.
 const LAST_MOMENT: Duration = Duration::from_secs(1);

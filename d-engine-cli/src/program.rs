@@ -1,11 +1,13 @@
-//! The identity of a program built on this library: its name, its backends and its application.
+//! The identity of a program built on this library: its name, its backends, its application and its tasks.
 
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 use d_engine::config::{Engine, StorageOptions};
 use d_engine::{Backend, Error, Node, NodeBuilder, NodeConfig, NodeStores};
+
+use crate::task::{Serving, Task};
 
 /// The name of the standard binary, which the commands in messages begin with.
 pub(crate) const STANDARD_NAME: &str = "d-engine";
@@ -20,6 +22,7 @@ pub struct Cli {
     name: String,
     default_engine: Engine,
     steps: Vec<Box<dyn Fn(NodeBuilder) -> NodeBuilder + Send + Sync>>,
+    tasks: Mutex<Vec<Task>>,
 }
 
 impl Cli {
@@ -32,7 +35,7 @@ impl Cli {
     pub(crate) fn named(name: &str) -> Self {
         #[cfg(feature = "redb")]
         Engine::register::<d_engine_redb::Redb>();
-        Self { name: name.to_owned(), default_engine: Engine::File, steps: Vec::new() }
+        Self { name: name.to_owned(), default_engine: Engine::File, steps: Vec::new(), tasks: Mutex::default() }
     }
 
     /// Adds `B` to the choices of `--engine`, and makes it the default for new data directories.
@@ -57,6 +60,33 @@ impl Cli {
     /// use [`NodeBuilder::open_state_machine`].
     pub fn node(mut self, step: impl Fn(NodeBuilder) -> NodeBuilder + Send + Sync + 'static) -> Self {
         self.steps.push(Box::new(step));
+        self
+    }
+
+    /// Runs `task`, such as an HTTP server, next to the node of `serve`. You can add several tasks.
+    ///
+    /// The task starts once, when the node has started, which may be before it has a leader. It keeps running when a repair replaces
+    /// the node, so get the node from [`Serving::node`] for each request.
+    ///
+    /// When [`Serving::stopping`] completes, the task has 10 seconds to return before it is cancelled. If it returns `Ok` earlier, the
+    /// node keeps running. If it returns an error or panics, `serve` reports that, shuts down, and exits with code 1.
+    ///
+    /// ```no_run
+    /// fn main() -> std::process::ExitCode {
+    ///     let cli = d_engine_cli::Cli::new().task(|serving| async move {
+    ///         println!("node {} has started", serving.node().id());
+    ///         serving.stopping().await;
+    ///         Ok(())
+    ///     });
+    ///     cli.run()
+    /// }
+    /// ```
+    pub fn task<F>(mut self, task: impl FnOnce(Serving) -> F + Send + 'static) -> Self
+    where
+        F: Future<Output = Result<(), Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
+    {
+        let tasks = self.tasks.get_mut().unwrap_or_else(PoisonError::into_inner);
+        tasks.push(Box::new(|serving| Box::pin(task(serving))));
         self
     }
 
@@ -105,6 +135,12 @@ pub(crate) fn with_default_engine(config: NodeConfig) -> NodeConfig {
 pub(crate) fn builder(config: NodeConfig) -> NodeBuilder {
     let steps = RUNNING.get().into_iter().flat_map(|cli| &cli.steps);
     steps.fold(Node::builder(config), |builder, step| step(builder))
+}
+
+/// Returns the program's tasks, which can run only once.
+pub(crate) fn take_tasks() -> Vec<Task> {
+    let take = |cli: &Cli| std::mem::take(&mut *cli.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+    RUNNING.get().map(take).unwrap_or_default()
 }
 
 /// Like [`stores`], for a temporary copy of an archive's state. It fails unless the program opens its state machine in the directory

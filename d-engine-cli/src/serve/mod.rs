@@ -35,6 +35,7 @@ use crate::common::failure::{Failure, OrFail as _};
 use crate::common::owner::{Owner, other_owner};
 use crate::common::signals::{ignore_hangup, interrupted};
 use crate::program;
+use crate::task::{STOP_TIMEOUT, Tasks};
 use config::{environment, ineffective_variables, path, setting};
 use log::{info, warn};
 use warnings::Warnings;
@@ -173,7 +174,26 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
     if arguments.check {
         return check::check(&config).await;
     }
-    let mut parent_gone = std::pin::pin!(parent_gone(arguments.exit_with_parent));
+    let mut tasks = Tasks::new(program::take_tasks());
+    let served = run_nodes(config, is_id_given, arguments.exit_with_parent, &backup, &mut tasks).await;
+    // They are still running if a restart of the node has failed or was interrupted.
+    stop_tasks(&mut tasks).await;
+    if let (Err(why), Err(_)) = (tasks.result(), &served) {
+        warn(why);
+    }
+    served.and(tasks.result().or_try(RETRY))
+}
+
+/// Runs the node, and replaces it whenever a restart can cure its failure.
+async fn run_nodes(
+    mut config: NodeConfig,
+    is_id_given: bool,
+    exits_with_parent: bool,
+    backup: &crate::backup::Uploader,
+    tasks: &mut Tasks,
+) -> Result<(), Failure> {
+    let name = name(&config);
+    let mut parent_gone = std::pin::pin!(parent_gone(exits_with_parent));
     let request_timeout = Duration::from_millis(config.limits.request_timeout_ms);
     ignore_hangup();
     // Polled first, so that the handlers exist during a long start. Without them, a container's first process ignores SIGTERM.
@@ -200,6 +220,7 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
                 info(format_args!("{name} received a signal while it was starting and has stopped"));
                 return Ok(());
             }
+            () = tasks.failed() => return Ok(()),
             started = async { tokio::join!(start, monitoring).0 } => started,
         };
         let node = node.map_err(|error| start_failure(&error, &config))?;
@@ -219,11 +240,13 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
             None => etcd::bind(&config).await?,
         };
         let etcd_server = etcd::serve(etcd_port, &node)?;
+        tasks.run_on(&node);
         let mut restarts = false;
         let mut backing_up = std::pin::pin!(backup.run(&node));
         tokio::select! {
             () = &mut interrupted => info(format_args!("node {id} received a signal and is shutting down")),
             () = &mut parent_gone => info(format_args!("node {id} is shutting down because its parent process exited")),
+            () = tasks.failed() => warn(format_args!("node {id} is shutting down because the program's task has failed")),
             dir = repair::until_due(&node, &mut pause) => (restarts, repaired) = (true, dir),
             () = events::log_until_end(&node, &warnings) => {}
             () = warnings.if_join_has_no_effect(&node) => {}
@@ -233,6 +256,11 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
         }
         if !restarts {
             supervisor::report_end();
+            // Before the node stops, so that their requests in flight can finish.
+            tokio::select! {
+                () = stop_tasks(tasks) => {}
+                never = &mut backing_up => match never {},
+            }
         }
         etcd::stop(etcd_server).await;
         let ended = tokio::select! {
@@ -247,6 +275,12 @@ pub(crate) async fn serve(arguments: Serve) -> Result<(), Failure> {
         if repaired.is_none() {
             repair::follow_mount(working_dir.as_deref());
         }
+    }
+}
+
+async fn stop_tasks(tasks: &mut Tasks) {
+    if !tasks.stop().await {
+        warn(format_args!("the program's task did not stop within {} s, and was cancelled", STOP_TIMEOUT.as_secs()));
     }
 }
 
