@@ -1,16 +1,21 @@
 //! A replicated inventory in SQLite. This file connects the database to d-engine; [`items`] is plain SQL.
 
 pub mod items;
+mod view;
+mod wal;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use d_engine::state_machine::{Bytes, CommandInfo, Error, OnDiskState, Result};
 use rusqlite::backup::{Backup, StepResult};
-use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension as _, Transaction, TransactionBehavior};
+use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension as _, Transaction};
 use serde::{Deserialize, Serialize};
 
 use items::Change;
+use view::Readers;
+pub use view::View;
+use wal::Wal;
 
 /// The name of the database's file.
 pub const FILE: &str = "app.db";
@@ -41,8 +46,9 @@ pub enum Query {
 
 /// The database of one node. `Inventory<1>` is the program before it knew locations, so that an upgrade can be tried.
 pub struct Inventory<const VERSION: u32 = 2> {
-    path: PathBuf,
-    writer: Mutex<Connection>,
+    /// Closed before the writer.
+    readers: Readers,
+    wal: Wal,
 }
 
 impl<const VERSION: u32> OnDiskState for Inventory<VERSION> {
@@ -51,7 +57,7 @@ impl<const VERSION: u32> OnDiskState for Inventory<VERSION> {
     const REUSED_ID_RESPONSE: &[u8] = br#"{"refused":"another command has used this ID"}"#;
     type Options = ();
     type Transaction<'a> = Transaction<'a>;
-    type View = Connection;
+    type View = View;
     type Command<'a> = Command;
 
     fn create(dir: &Path, options: &()) -> Result<Self> {
@@ -65,34 +71,23 @@ impl<const VERSION: u32> OnDiskState for Inventory<VERSION> {
         if !path.try_exists()? {
             return Err(Error::corrupt(format!("{} is missing", path.display())));
         }
-        let writer = connect(
-            &path,
-            "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA journal_size_limit = 8388608;
-             CREATE TABLE IF NOT EXISTS d_engine (key BLOB PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID",
-        )?;
-        Ok(Self { path, writer: Mutex::new(writer) })
+        let records = "CREATE TABLE IF NOT EXISTS d_engine (key BLOB PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID";
+        Ok(Self { readers: Readers::new(path), wal: Wal::open(dir, records)? })
     }
 
     fn write(&self, body: impl FnOnce(&mut Transaction<'_>) -> Result<()>) -> Result<()> {
-        let mut writer = self.writer();
-        let mut transaction = writer.transaction_with_behavior(TransactionBehavior::Immediate).map_err(translate)?;
-        body(&mut transaction)?;
-        transaction.commit().map_err(translate)
+        self.wal.write(body)
     }
 
-    /// An open view can block a checkpoint, so this fsyncs the WAL with a commit. Setting `user_version` always writes a page.
     fn flush(&self) -> Result<()> {
-        let writer = self.writer();
-        let version: i32 = writer.pragma_query_value(None, "user_version", |row| row.get(0)).map_err(translate)?;
-        let synced = writer.execute_batch(&format!("PRAGMA synchronous = FULL; PRAGMA user_version = {version}"));
-        synced.and(writer.execute_batch("PRAGMA synchronous = NORMAL")).map_err(translate)
+        self.wal.flush()
     }
 
-    fn view(&self) -> Result<Connection> {
-        connect(&self.path, "PRAGMA query_only = ON; BEGIN")
+    fn view(&self) -> Result<View> {
+        self.readers.view()
     }
 
-    fn copy(&self, view: &Connection, dir: &Path, check_cancelled: &dyn Fn() -> Result<()>) -> Result<()> {
+    fn copy(&self, view: &View, dir: &Path, check_cancelled: &dyn Fn() -> Result<()>) -> Result<()> {
         let mut copy = Connection::open(dir.join(FILE)).map_err(translate)?;
         copy.execute_batch("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF").map_err(translate)?;
         let backup = Backup::new(view, &mut copy).map_err(translate)?;
@@ -103,7 +98,7 @@ impl<const VERSION: u32> OnDiskState for Inventory<VERSION> {
     }
 
     fn read_record(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        Self::view_record(transaction, key)
+        select_record(transaction, key)
     }
 
     fn write_record(transaction: &mut Transaction<'_>, key: &[u8], value: Option<&[u8]>) -> Result<()> {
@@ -114,9 +109,8 @@ impl<const VERSION: u32> OnDiskState for Inventory<VERSION> {
         written.map_err(translate)
     }
 
-    fn view_record(view: &Connection, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        let mut select = view.prepare_cached("SELECT value FROM d_engine WHERE key = ?").map_err(translate)?;
-        select.query_row([key], |row| row.get(0)).optional().map_err(translate)
+    fn view_record(view: &View, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        select_record(view, key)
     }
 
     fn decode(command: &[u8]) -> Result<Command> {
@@ -137,46 +131,53 @@ impl<const VERSION: u32> OnDiskState for Inventory<VERSION> {
         json(&items::change(transaction, &command.change).map_err(translate)?)
     }
 
-    fn query(view: &Connection, query: &[u8]) -> Result<Bytes> {
+    fn query(view: &View, query: &[u8]) -> Result<Bytes> {
         match serde_json::from_slice(query).map_err(|error| Error::invalid(format!("malformed query: {error}")))? {
             Query::Item(sku) => items::get(view, &sku).map_err(translate)?.as_ref().map_or(Ok(Bytes::new()), json),
             Query::List { after } => json(&items::list(view, &after).map_err(translate)?),
         }
     }
 
-    fn rows(view: &Connection, visit: &mut dyn FnMut(&[&[u8]]) -> Result<()>) -> Result<()> {
+    fn rows(view: &View, visit: &mut dyn FnMut(&[&[u8]]) -> Result<()>) -> Result<()> {
+        // A scrub must read the file, and not the cache of a reused connection.
+        view.release_memory().map_err(translate)?;
         let mut select = view.prepare("SELECT * FROM items ORDER BY sku").map_err(translate)?;
         visit(&[b"columns", select.column_names().collect::<Vec<_>>().join(",").as_bytes()])?;
         let mut found = select.query_map([], items::Item::of).map_err(translate)?;
         found.try_for_each(|item| visit(&[b"items", &json(&item.map_err(translate)?)?]))
     }
 
-    fn count(view: &Connection) -> Result<u64> {
+    fn count(view: &View) -> Result<u64> {
         view.query_row("SELECT count(*) FROM items", [], |row| row.get(0)).map(i64::unsigned_abs).map_err(translate)
     }
 
-    /// Has no effect on an adopted database without `auto_vacuum`, which only reuses its free pages.
+    /// Frees only the WAL of an adopted database without `auto_vacuum`, which only reuses its free pages.
     fn reclaim_space(&self, check_cancelled: &dyn Fn() -> Result<()>) -> Result<()> {
         loop {
             check_cancelled()?;
-            let writer = self.writer();
             let mut has_freed = false;
             let note = |_: &rusqlite::Row<'_>| {
                 has_freed = true;
                 Ok(())
             };
-            writer.pragma(None, "incremental_vacuum", 256, note).map_err(translate)?;
+            self.wal
+                .write(|transaction| transaction.pragma(None, "incremental_vacuum", 256, note).map_err(translate))?;
+            // After each step, because the WAL needs room too.
+            self.wal.truncate()?;
             if !has_freed {
-                return writer.execute_batch("PRAGMA wal_checkpoint(PASSIVE)").map_err(translate);
+                return Ok(());
             }
         }
     }
 }
 
-impl<const VERSION: u32> Inventory<VERSION> {
-    fn writer(&self) -> MutexGuard<'_, Connection> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+fn select_record(database: &Connection, key: &[u8]) -> Result<Option<Vec<u8>>> {
+    let mut select = database.prepare_cached("SELECT value FROM d_engine WHERE key = ?").map_err(translate)?;
+    select.query_row([key], |row| row.get(0)).optional().map_err(translate)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Connects to a database that exists, and runs `sql`.

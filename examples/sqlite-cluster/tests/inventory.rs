@@ -1,7 +1,9 @@
-//! The inventory's commands, its second version, and an existing file.
+//! The inventory's commands, its second version, an existing file, and its WAL.
 #![allow(clippy::unwrap_used, reason = "a test")]
 
-use d_engine::state_machine::{Bytes, Entry, EntryKind, Error, LogId, OnDisk, Result, StateMachine};
+use std::time::{Duration, Instant};
+
+use d_engine::state_machine::{Bytes, Entry, EntryKind, Error, LogId, OnDisk, OnDiskState as _, Result, StateMachine};
 use d_engine::testing::Cluster;
 use inventory::{FILE, Inventory, items};
 use rusqlite::Connection;
@@ -107,4 +109,50 @@ async fn a_new_member_receives_the_rows_the_column_and_the_responses() {
     assert_eq!(cluster.propose(RECEIVE).await.unwrap().response, r#"{"quantity":5}"#);
     assert_eq!(cluster.answers_agree(LIST).await.unwrap(), r#"[{"sku":"bolt","quantity":5,"location":"A1"}]"#);
     assert!(cluster.directory(4).join("state/d-engine.gen-2").join(FILE).exists());
+}
+
+/// Commits 20 new pages to one row, without a node.
+fn rewrite(inventory: &Inventory, round: u32) {
+    let value = vec![round as u8; 80_000];
+    inventory.write(|transaction| <Inventory>::write_record(transaction, b"row", Some(&value))).unwrap();
+}
+
+#[test]
+fn the_wal_stays_bounded_under_steady_writes_and_queries() {
+    let dir = tempfile::tempdir().unwrap();
+    let inventory = <Inventory>::create(dir.path(), &()).unwrap();
+    let wal_len = || dir.path().join(format!("{FILE}-wal")).metadata().unwrap().len();
+    let longest = std::thread::scope(|scope| {
+        // About 1 GiB of pages.
+        let writer = scope.spawn(|| (0..12_000).map(|round| (rewrite(&inventory, round), wal_len()).1).max().unwrap());
+        while !writer.is_finished() {
+            <Inventory>::view_record(&inventory.view().unwrap(), b"row").unwrap();
+        }
+        writer.join().unwrap()
+    });
+    println!("the longest WAL had {} MiB", longest >> 20);
+    assert!(longest < 256 << 20, "{longest} bytes");
+}
+
+#[test]
+fn an_old_view_stops_neither_writes_nor_flushes_and_the_wal_shrinks_after_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let inventory = <Inventory>::create(dir.path(), &()).unwrap();
+    let wal_len = || dir.path().join(format!("{FILE}-wal")).metadata().unwrap().len();
+    rewrite(&inventory, 7);
+    let view = inventory.view().unwrap();
+    let before = <Inventory>::view_record(&view, b"row").unwrap();
+    (0..1_000).for_each(|round| rewrite(&inventory, round));
+    inventory.flush().unwrap();
+    let longest = wal_len();
+    assert!(longest > 64 << 20, "{longest} bytes");
+    assert_eq!(<Inventory>::view_record(&view, b"row").unwrap(), before);
+
+    drop(view);
+    let started = Instant::now();
+    for round in (0..).take_while(|_| wal_len() >= longest) {
+        assert!(started.elapsed() < Duration::from_secs(60), "the WAL was not restarted");
+        rewrite(&inventory, round);
+        std::thread::sleep(Duration::from_millis(20));
+    }
 }

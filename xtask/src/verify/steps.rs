@@ -320,7 +320,7 @@ pub(super) const STEPS: &[Step] = &[
     step(
         Packages,
         "sqlite",
-        "the SQLite examples pass the laws",
+        "the SQLite examples pass the laws; the inventory's README, a repair and 20 leader kills",
         Tests("--locked -p unify-features -p custom-storage-engine -p sqlite-cluster"),
     ),
     step(
