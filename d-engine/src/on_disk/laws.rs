@@ -21,8 +21,9 @@ pub trait OnDiskLaws: 'static {
     /// The laws that the database cannot keep, each with the reason. They are reported, but do not fail.
     const KNOWN_FAILURES: &'static [(&'static str, &'static str)] = &[];
 
-    /// Whether a full disk always results in `NoSpace`, after which the database keeps working. A failed flush always
-    /// stops [`OnDisk`], so set this to false if the database may first run out of space there.
+    /// Whether a full disk always results in `NoSpace`, after which the database keeps working. A failed flush
+    /// [normally](OnDiskState::FLUSH_SURVIVES_FULL_DISK) stops [`OnDisk`], so set this to false if the database may first run out of
+    /// space there.
     const REFUSES_CLEANLY_WHEN_FULL: bool = true;
 
     /// Whether the database can tell damage to its latest writes from a write that a crash has torn.

@@ -12,6 +12,7 @@ mod tree;
 mod view;
 
 use std::cell::Cell;
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -92,6 +93,15 @@ impl<S: OnDiskState> OnDisk<S> {
     /// Those of `query` and of the database.
     pub fn read<T>(&self, query: impl FnOnce(&S::View) -> Result<T>) -> Result<T> {
         query(&self.freeze()?.view)
+    }
+
+    /// Returns a view of the current state. Until it is dropped, it keeps its database open and the directory locked, even if a snapshot
+    /// replaces that database.
+    ///
+    /// # Errors
+    /// Those of the database.
+    pub fn view(&self) -> Result<impl Deref<Target = S::View> + Send + use<S>> {
+        self.freeze()
     }
 
     fn current(&self) -> Arc<Generation<S>> {
@@ -281,6 +291,9 @@ impl<S: OnDiskState> StateMachine for OnDisk<S> {
         }
         self.shared.check_failure()?;
         if let Err(error) = generation.state.flush() {
+            if S::FLUSH_SURVIVES_FULL_DISK && matches!(error, Error::NoSpace { .. }) {
+                return Err(error);
+            }
             self.shared.poison(&error);
             // The node would retry after other kinds, and a second fsync can succeed although data was lost.
             let is_fatal = matches!(error, Error::Io { .. } | Error::Corrupt { .. } | Error::Backend(_));
@@ -296,7 +309,7 @@ impl<S: OnDiskState> StateMachine for OnDisk<S> {
     }
 
     async fn generate_snapshot_data(&self, dir: PathBuf, last_included: LogId) -> Result<SnapshotChecksum> {
-        let _writing = S::COPY_IS_CHECKPOINT.then(|| lock(&self.writing));
+        let writing = S::COPY_IS_CHECKPOINT.then(|| lock(&self.writing));
         self.adopted()?;
         let frozen = self.freeze()?;
         if frozen.applied != last_included {
@@ -307,10 +320,13 @@ impl<S: OnDiskState> StateMachine for OnDisk<S> {
         }
         // A checkpoint may flush the live database. Commands wait for it, so the node fsyncs its files afterwards.
         self.shared.check_failure()?;
-        let dir = create_database_dir(&dir)?;
-        let copied = self.current().state.copy(&frozen.view, &dir, &|| Ok(()));
+        let database = create_database_dir(&dir)?;
+        let copied = self.current().state.copy(&frozen.view, &database, &|| Ok(()));
         copied.inspect_err(|error| self.shared.poison_unless_clean(error))?;
-        Ok(Tree::list(&dir)?.checksum())
+        drop(writing);
+        let checkpoint = Tree::list(&database)?;
+        frozen.verify_checkpoint(&checkpoint, &dir)?;
+        Ok(checkpoint.checksum())
     }
 
     async fn apply_snapshot_from_file(&self, metadata: &SnapshotMetadata, path: PathBuf) -> Result<()> {

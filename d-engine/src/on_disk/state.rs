@@ -22,7 +22,7 @@ use super::records;
 /// | [`corrupt`](crate::state_machine::Error::corrupt) | The database reports damage, or one of its files is missing | Stops, and needs a repair |
 /// | [`backend`](crate::state_machine::Error::backend), or an I/O error | Anything else fails | Stops |
 ///
-/// An error of [`flush`](Self::flush) always stops the node. So does one of [`reclaim_space`](Self::reclaim_space) or of a
+/// By default, every error of [`flush`](Self::flush) stops the node. So does one of [`reclaim_space`](Self::reclaim_space) or of a
 /// [checkpoint](Self::COPY_IS_CHECKPOINT), at the next write, unless it is `NoSpace` or comes from `check_cancelled`.
 ///
 /// # Records
@@ -42,6 +42,10 @@ pub trait OnDiskState: Sized + Send + Sync + 'static {
     /// Whether [`copy`](Self::copy) takes a checkpoint of the live database, instead of reading the view. No commands are applied
     /// meanwhile, so it must be quick, as with hard links.
     const COPY_IS_CHECKPOINT: bool = false;
+
+    /// Whether the node may retry a [`flush`](Self::flush) that has returned `NoSpace`. That is safe only if the database keeps the data in
+    /// memory and writes all of it again, as RocksDB does with its memtables. Repeating an fsync is not enough.
+    const FLUSH_SURVIVES_FULL_DISK: bool = false;
 
     /// The response to a command whose [ID](super::OnDisk#retries) belongs to another command, and which is therefore not applied.
     /// Override it to fit the format of your responses.
@@ -80,7 +84,8 @@ pub trait OnDiskState: Sized + Send + Sync + 'static {
     /// Makes every transaction durable that was committed before the call, including those that `open` has recovered. It must not wait
     /// for open views.
     ///
-    /// Every error stops the node, even `NoSpace`: after a failed fsync, the next one can succeed although data was lost.
+    /// Every error stops the node, [by default](Self::FLUSH_SURVIVES_FULL_DISK) even `NoSpace`: after a failed fsync, the next one can
+    /// succeed although data was lost.
     fn flush(&self) -> Result<()>;
 
     /// Begins a read transaction that sees every committed write. It is enough if its first read fixes its contents.

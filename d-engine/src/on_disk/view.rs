@@ -1,6 +1,7 @@
 //! The state at one entry, from which queries, digests, scrubs and snapshots read.
 
 use std::io::{self, Write};
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,9 +12,12 @@ use super::OnDiskState;
 use super::generation::Generation;
 use super::records::Responses;
 use super::tree::Tree;
+use crate::util::fs::io_error;
 
 /// The subdirectory of a snapshot that holds the database. With it, even a single file keeps its name.
 pub(super) const DATABASE: &str = "db";
+/// The subdirectory of an unfinished snapshot in which its checkpoint is opened.
+const TRIAL: &str = "trial";
 
 pub(super) struct Frozen<S: OnDiskState> {
     /// Declared before `generation`, so that it is dropped before the database.
@@ -47,16 +51,36 @@ impl<S: OnDiskState> Frozen<S> {
         let dir = create_database_dir(dir)?;
         self.generation.state.copy(&self.view, &dir, &check_cancelled)?;
         check_cancelled()?;
-        // A copy that cannot be installed must not become a backup. The fault may be in `copy`, so it is no evidence of damage.
-        Generation::<S>::verify_copy(&dir, self.applied, &self.generation.options).map_err(|error| match error {
+        self.verify_copy(&dir)?;
+        let tree = Tree::list(&dir)?;
+        tree.sync()?;
+        Ok(tree.checksum())
+    }
+
+    /// Opens links to the checkpoint, as an installation would. Opened in place, it could compact the files that it shares.
+    pub(super) fn verify_checkpoint(&self, checkpoint: &Tree, snapshot: &Path) -> Result<()> {
+        let trial = snapshot.join(TRIAL);
+        create_private(&trial).map_err(|error| Error::refused(format!("creating {}", trial.display()), error))?;
+        let verified = checkpoint.copy(&trial, S::is_immutable).and_then(|()| self.verify_copy(&trial));
+        verified.and(std::fs::remove_dir_all(&trial).map_err(io_error("removing", &trial)))
+    }
+
+    /// A copy that cannot be installed must not become a backup. The fault may be in `copy`, so it is no evidence of damage.
+    fn verify_copy(&self, dir: &Path) -> Result<()> {
+        Generation::<S>::verify_copy(dir, self.applied, &self.generation.options).map_err(|error| match error {
             Error::Corrupt { place, .. } => {
                 Error::backend(format!("OnDiskState::copy wrote an unusable copy: {place}"))
             }
             other => other,
-        })?;
-        let tree = Tree::list(&dir)?;
-        tree.sync()?;
-        Ok(tree.checksum())
+        })
+    }
+}
+
+impl<S: OnDiskState> Deref for Frozen<S> {
+    type Target = S::View;
+
+    fn deref(&self) -> &S::View {
+        &self.view
     }
 }
 

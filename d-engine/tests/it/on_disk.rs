@@ -212,6 +212,16 @@ async fn a_copy_without_the_records_fails_the_snapshot_and_is_not_damage() {
     assert!(matches!(error, Error::Backend(_)) && error.to_string().contains("records"), "{error}");
 }
 
+#[tokio::test]
+async fn a_checkpoint_without_the_records_fails_the_snapshot_and_the_machine_continues() {
+    let (dir, out) = (tempdir().unwrap(), tempdir().unwrap());
+    let machine = OnDisk::<Counters<true>>::open(dir.path()).unwrap();
+    apply(&machine, &["- forget 0"]).await.unwrap();
+    let error = machine.generate_snapshot_data(out.path().into(), machine.last_applied()).await.unwrap_err();
+    assert!(matches!(error, Error::Backend(_)) && error.to_string().contains("records"), "{error}");
+    apply(&machine, &["- n 0"]).await.unwrap();
+}
+
 #[cfg(unix)]
 #[tokio::test]
 async fn a_checkpoint_and_its_installation_link_only_the_immutable_files() {
@@ -456,6 +466,16 @@ async fn a_failed_flush_is_fatal_even_on_a_full_disk() {
     disk.is_full.store(false, SeqCst);
     assert!(matches!(machine.flush(), Err(Error::Poisoned { .. })));
     assert!(matches!(apply(&machine, &["- n 0"]).await, Err(Error::Poisoned { .. })));
+}
+
+#[test]
+fn a_flush_that_survives_a_full_disk_can_be_retried() {
+    let (dir, disk) = (tempdir().unwrap(), Arc::<Disk>::default());
+    let machine = OnDisk::<Counters<true>>::open_with(dir.path(), &disk).unwrap();
+    disk.is_full.store(true, SeqCst);
+    assert!(matches!(machine.flush(), Err(Error::NoSpace { .. })));
+    disk.is_full.store(false, SeqCst);
+    machine.flush().unwrap();
 }
 
 #[tokio::test]

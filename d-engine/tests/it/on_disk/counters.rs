@@ -10,7 +10,7 @@ use d_engine::state_machine::{Bytes, CommandInfo, Error, OnDiskState, Result};
 
 pub(super) const FILE: &str = "map.json";
 
-/// Its database has a file that never changes, if `LINKS` is set.
+/// With `LINKS`, it resembles RocksDB: its database has a file that never changes, and a flush can be retried.
 pub(super) struct Counters<const LINKS: bool = false> {
     dir: PathBuf,
     map: Mutex<Map>,
@@ -63,6 +63,7 @@ impl Map {
 impl<const LINKS: bool> OnDiskState for Counters<LINKS> {
     const MACHINE_NAME: &str = "counters";
     const COPY_IS_CHECKPOINT: bool = LINKS;
+    const FLUSH_SURVIVES_FULL_DISK: bool = LINKS;
     type Options = Arc<Disk>;
     type Transaction<'a> = Map;
     type View = Map;
