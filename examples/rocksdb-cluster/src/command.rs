@@ -6,14 +6,12 @@ use serde::{Deserialize, Serialize};
 
 const NAME_BYTES_MAX: usize = 256;
 
-/// The newest version of the store. Version 2 adds [`Header::rename`].
-pub const VERSION: u32 = 2;
-
 /// The first line of a command. A document follows it; without one, the command is a deletion or a renaming.
 ///
 /// The response is `created`, `replaced`, `deleted`, `renamed` or `absent`. A retry changes nothing. It gets the same response, or
 /// `superseded` if the client has sent a later command.
-#[derive(Serialize)]
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Header {
     /// The name of the caller, which sends one command at a time.
     pub client: String,
@@ -42,7 +40,7 @@ impl Header {
 }
 
 /// A valid command.
-pub(crate) struct Write<'a> {
+pub struct Write<'a> {
     pub(crate) header: Header,
     pub(crate) change: Change<'a>,
 }
@@ -64,8 +62,7 @@ struct FirstLine {
 }
 
 impl<'a> Write<'a> {
-    /// Decodes a command as `version` of the store does.
-    pub(crate) fn decode(command: &'a [u8], version: u32) -> Result<Self> {
+    pub(crate) fn decode(command: &'a [u8]) -> Result<Self> {
         let mut lines = command.splitn(2, |byte| *byte == b'\n');
         let FirstLine { client, sequence, id, rename_to } = from_json("header", lines.next().unwrap_or_default())?;
         let change = match (lines.next(), rename_to) {
@@ -74,12 +71,6 @@ impl<'a> Write<'a> {
             (None, Some(to)) => Change::Rename { to },
             (Some(_), Some(_)) => return Err(Error::invalid("a renaming has no document")),
         };
-        if change.version() > version {
-            return Err(Error::unsupported(format!(
-                "the command needs version {} of the document store, but this node runs version {version}; upgrade it",
-                change.version()
-            )));
-        }
         let names = match &change {
             Change::Put { tags, .. } => &tags[..],
             Change::Delete => &[],

@@ -1,8 +1,8 @@
 //! One RocksDB database: its schema, options and errors.
 
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::path::Path;
+use std::sync::{PoisonError, RwLock};
 
 use d_engine::state_machine::{Error, LogId, Reader, Result};
 use rocksdb::checkpoint::Checkpoint;
@@ -17,22 +17,22 @@ pub(crate) const DOCUMENTS: &str = "documents";
 pub(crate) const TAGS: &str = "tags";
 /// Maps a client to the sequence number and response of its last command.
 pub(crate) const CLIENTS: &str = "clients";
-/// Has the key [`PROGRESS`].
-const META: &str = "default";
+/// Has the key [`PROGRESS`], and a [`record_key`] for each record of `OnDisk`.
+pub(crate) const META: &str = "default";
 pub(crate) const FAMILIES: [&str; 4] = [META, DOCUMENTS, TAGS, CLIENTS];
 
 /// The most that a compaction reads, unless level 0 has a backlog. It needs up to this much free space before it removes its input.
 pub(crate) const COMPACTION_BYTES_MAX: u64 = 48 << 20;
 
-const PROGRESS: &str = "progress";
+pub(crate) const PROGRESS: &str = "progress";
 const FORMAT_VERSION: u64 = 1;
 /// The same layout, after the first renaming. A program built on d-engine 0.3.5 knows no versions, but refuses this format.
 const RENAMED_FORMAT_VERSION: u64 = 2;
 
 pub(crate) struct Database {
     pub(crate) db: DB,
-    /// Declared after `db`, so that it is dropped once the database has closed.
-    removal: OnceLock<Removal>,
+    /// Locked during a write, so that a reader sees the data and the progress at the same entry.
+    pub(crate) progress: RwLock<Progress>,
 }
 
 /// The last applied entry, and the number of documents as of it.
@@ -44,81 +44,86 @@ pub(crate) struct Progress {
 }
 
 impl Database {
-    pub(crate) fn create(dir: &Path) -> Result<()> {
-        let mut options = options();
-        options.create_if_missing(true);
-        options.create_missing_column_families(true);
-        DB::open_cf(&options, dir, FAMILIES).map(drop).map_err(translate)
+    pub(crate) fn open(dir: &Path, creates: bool) -> Result<Self> {
+        let mut options = options()?;
+        options.create_if_missing(creates);
+        options.create_missing_column_families(creates);
+        let families = FAMILIES.map(|name| (name, options.clone()));
+        let db = DB::open_cf_with_opts(&options, dir, families).map_err(translate)?;
+        let stored = db.get(PROGRESS).map_err(translate)?;
+        let progress = stored.as_deref().map_or(Ok(Progress::default()), Progress::decode)?;
+        Ok(Self { db, progress: RwLock::new(progress) })
     }
 
-    pub(crate) fn open(dir: &Path) -> Result<Self> {
-        let options = options();
-        let db = DB::open_cf_with_opts(&options, dir, FAMILIES.map(|name| (name, options.clone())));
-        Ok(Self { db: db.map_err(translate)?, removal: OnceLock::new() })
-    }
-
-    pub(crate) fn progress(&self) -> Result<Progress> {
-        let Some(stored) = self.get(META, PROGRESS)? else { return Ok(Progress::default()) };
-        let mut reader = Reader::new(&stored, PROGRESS);
-        match reader.u64()? {
-            format @ (FORMAT_VERSION | RENAMED_FORMAT_VERSION) => {
-                let (applied, documents) = (LogId::new(reader.u64()?, reader.u64()?), reader.u64()?);
-                Ok(Progress { applied, documents, has_renamed: format == RENAMED_FORMAT_VERSION })
-            }
-            version => Err(Error::unsupported(format!("version {version} of the document store"))),
-        }
-    }
-
-    pub(crate) fn get(&self, family: &str, key: &str) -> Result<Option<Vec<u8>>> {
-        self.db.get_cf(self.family(family), key).map_err(translate)
+    pub(crate) fn progress(&self) -> Progress {
+        *self.progress.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Writes the progress atomically with the data. The Raft log takes the place of RocksDB's write-ahead log.
     pub(crate) fn write(&self, mut batch: WriteBatch, progress: Progress) -> Result<()> {
-        let Progress { applied, documents, has_renamed } = progress;
-        let format = if has_renamed { RENAMED_FORMAT_VERSION } else { FORMAT_VERSION };
-        batch.put(PROGRESS, [format, applied.term, applied.index, documents].map(u64::to_le_bytes).concat());
-        self.db.write_without_wal(batch).map_err(translate_refusal)
+        batch.put(PROGRESS, progress.encode());
+        let mut visible = self.progress.write().unwrap_or_else(PoisonError::into_inner);
+        self.db.write_without_wal(batch).map_err(translate_refusal)?;
+        *visible = progress;
+        Ok(())
     }
 
     pub(crate) fn flush(&self) -> Result<()> {
         // A flush can hang a database that is recovering from a full disk, whereas a write returns the error.
-        self.db.write_without_wal(WriteBatch::default()).map_err(translate_refusal)?;
+        self.check_writable()?;
         self.db
             .flush_cfs_opt(&FAMILIES.map(|name| self.family(name)), &FlushOptions::default())
             .map_err(translate_refusal)
     }
 
-    /// Creates `dir`, with hard links to the table files and copies of the small ones.
+    /// Returns any error in the background that has made RocksDB stop writing.
+    pub(crate) fn check_writable(&self) -> Result<()> {
+        self.db.write_without_wal(WriteBatch::default()).map_err(translate_refusal)
+    }
+
+    /// Fills the empty directory `dir` with hard links to the table files and copies of the small ones.
     pub(crate) fn checkpoint(&self, dir: &Path) -> Result<()> {
         self.flush()?;
-        Checkpoint::new(&self.db).and_then(|checkpoint| checkpoint.create_checkpoint(dir)).map_err(translate)
+        // RocksDB insists on creating it.
+        std::fs::remove_dir(dir)?;
+        Checkpoint::new(&self.db).and_then(|checkpoint| checkpoint.create_checkpoint(dir)).map_err(translate_refusal)
     }
 
     pub(crate) fn family(&self, name: &str) -> &ColumnFamily {
         self.db.cf_handle(name).expect("every column family was opened")
     }
+}
 
-    pub(crate) fn remove_when_closed(&self) {
-        self.removal.get_or_init(|| Removal(self.db.path().into()));
+impl Progress {
+    fn encode(self) -> Vec<u8> {
+        let format = if self.has_renamed { RENAMED_FORMAT_VERSION } else { FORMAT_VERSION };
+        [format, self.applied.term, self.applied.index, self.documents].map(u64::to_le_bytes).concat()
+    }
+
+    fn decode(stored: &[u8]) -> Result<Self> {
+        let mut reader = Reader::new(stored, PROGRESS);
+        match reader.u64()? {
+            format @ (FORMAT_VERSION | RENAMED_FORMAT_VERSION) => {
+                let applied = LogId::new(reader.u64()?, reader.u64()?);
+                Ok(Self { applied, documents: reader.u64()?, has_renamed: format == RENAMED_FORMAT_VERSION })
+            }
+            version => Err(Error::unsupported(format!("version {version} of the document store"))),
+        }
     }
 }
 
-struct Removal(PathBuf);
-
-impl Drop for Removal {
-    fn drop(&mut self) {
-        // The next start removes whatever is left.
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
+pub(crate) fn record_key(key: &[u8]) -> Vec<u8> {
+    [b"record ", key].concat()
 }
 
 pub(crate) fn tag_key(tag: &str, id: &str) -> String {
     format!("{tag}\0{id}")
 }
 
-fn options() -> Options {
-    let mut options = Options::default();
+fn options() -> Result<Options> {
+    // Otherwise, closing any view makes RocksDB rewrite the new files of its last level, even those that a checkpoint shares.
+    let mut options =
+        Options::default().get_options_from_string("bottommost_file_compaction_delay=86400").map_err(translate)?;
     // Without a write-ahead log, only this keeps the column families at the same entry after a crash.
     options.set_atomic_flush(true);
     // A checkpoint pauses writes while it flushes this buffer.
@@ -141,7 +146,7 @@ fn options() -> Options {
     table.set_block_cache(&Cache::new_lru_cache(16 << 20));
     table.set_bloom_filter(10.0, false);
     options.set_block_based_table_factory(&table);
-    options
+    Ok(options)
 }
 
 /// Lets the node retry a write or a flush on a full disk. RocksDB then keeps its memtables, refuses further writes before it changes

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use d_engine::state_machine::Bytes;
-use d_engine::{Client, ClientError, Reply};
-use documents::Replica;
+use d_engine::state_machine::{Bytes, OnDiskHandle};
+use d_engine::{Client, ClientError, Node, Reply};
+use documents::Store;
 use documents::command::Header;
 use three_nodes::{Result, free_peers, grpc_client, member};
 
@@ -14,10 +14,14 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub(crate) async fn run() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let peers = free_peers()?;
-    let start = async |id| -> Result<Replica> { Ok(Replica::start(member(id, &peers, dir.path())?).await?) };
+    let start = async |id| -> Result<(Node, OnDiskHandle<Store>)> {
+        let documents = OnDiskHandle::new();
+        let builder = Node::builder(member(id, &peers, dir.path())?).open_state_machine(documents.opener());
+        Ok((builder.start().await?, documents))
+    };
     let mut replicas = vec![start(1).await?, start(2).await?, start(3).await?];
-    for replica in &replicas {
-        replica.node.wait_ready(PATIENCE).await?;
+    for (node, _) in &replicas {
+        node.wait_ready(PATIENCE).await?;
     }
     let client = grpc_client(peers.iter().map(|(_, address)| address.clone()))?;
     let mut sequence = 0;
@@ -27,32 +31,32 @@ pub(crate) async fn run() -> Result<()> {
     };
 
     let reply = put("apple", r#"{"tags": ["fruit", "red"], "price": 3}"#).await?;
-    let Replica { node, documents } = replicas.remove(2);
+    let (node, documents) = replicas.remove(2);
     node.wait_applied(reply.at).await?;
-    assert_eq!(documents.view().find("red", "", 10)?, ["apple"]);
+    assert_eq!(documents.read(|view| view.find("red", "", 10))?, ["apple"]);
     println!("node 3 finds the new document in its own database, and is stopped");
     node.shutdown().await?;
-    drop((node, documents));
+    drop(node);
 
     let missed = put("apple", r#"{"tags": ["fruit", "green"], "price": 2}"#).await?.at;
     // The leader keeps its log for a while, in case the follower returns.
-    while replicas.iter().any(|replica| replica.node.status().purged <= missed.index) {
+    while replicas.iter().any(|(node, _)| node.status().purged <= missed.index) {
         put("cherry", r#"{"tags": ["fruit", "red"]}"#).await?;
-        for replica in &replicas {
-            replica.node.snapshot().await?;
+        for (node, _) in &replicas {
+            node.snapshot().await?;
         }
         tokio::time::sleep(PAUSE).await;
     }
 
     replicas.push(start(3).await?);
-    for Replica { node, documents } in &replicas {
+    for (node, documents) in &replicas {
         node.wait_ready(PATIENCE).await?;
         node.read_barrier().await?;
-        assert_eq!(documents.view().find("red", "", 10)?, ["cherry"]);
+        assert_eq!(documents.read(|view| view.find("red", "", 10))?, ["cherry"]);
     }
     println!("node 3 has installed a checkpoint, and all three indexes agree");
-    for replica in &replicas {
-        replica.node.shutdown().await?;
+    for (node, _) in &replicas {
+        node.shutdown().await?;
     }
     Ok(())
 }

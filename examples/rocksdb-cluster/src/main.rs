@@ -5,33 +5,28 @@
 mod access;
 mod demo;
 
-use std::path::Path;
 use std::process::ExitCode;
 
-use d_engine::state_machine::Error;
+use d_engine_cli::Cli;
 use d_engine_rocksdb::RocksDb;
-use documents::Documents;
 
 fn main() -> ExitCode {
     if std::env::args_os().len() > 1 {
-        let cli = d_engine_cli::Cli::new().node(|node| node.open_state_machine(open));
-        return match access::Tokens::load(|name| std::env::var_os(name)) {
-            Ok(Some(tokens)) => cli.node(move |node| tokens.guard(node)).run(),
-            Ok(None) => cli.run(),
-            Err(why) => {
-                eprintln!("error: {why}");
-                ExitCode::from(2)
-            }
-        };
+        return command_line().inspect_err(|why| eprintln!("error: {why}")).unwrap_or(ExitCode::from(2));
     }
     demos().inspect_err(|error| eprintln!("error: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
-/// `DOCUMENTS_VERSION` selects an earlier version of the store.
-fn open(dir: &Path) -> Result<Documents, Error> {
-    let Some(version) = std::env::var_os("DOCUMENTS_VERSION") else { return Documents::open(dir) };
-    let number = version.to_str().and_then(|version| version.parse().ok());
-    Documents::open_version(dir, number.ok_or_else(|| Error::invalid("DOCUMENTS_VERSION must be a number"))?)
+fn command_line() -> Result<ExitCode, String> {
+    let cli = match std::env::var_os("DOCUMENTS_VERSION").unwrap_or_else(|| "2".into()).to_str() {
+        Some("1") => Cli::new().node(|node| node.open_state_machine(documents::open::<1>)),
+        Some("2") => Cli::new().node(|node| node.open_state_machine(documents::open::<2>)),
+        _ => return Err("DOCUMENTS_VERSION must be 1 or 2".into()),
+    };
+    Ok(match access::Tokens::load(|name| std::env::var_os(name))? {
+        Some(tokens) => cli.node(move |node| tokens.guard(node)).run(),
+        None => cli.run(),
+    })
 }
 
 #[tokio::main]

@@ -15,23 +15,29 @@ use crate::database::{COMPACTION_BYTES_MAX, DOCUMENTS, Database, TAGS, translate
 const KEPT_FREE_BYTES: u64 = 8 << 20;
 
 impl Database {
-    pub(crate) fn reclaim_space(&self, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
+    pub(crate) fn reclaim_space(&self, check_cancelled: &dyn Fn() -> Result<()>) -> Result<()> {
         // The latest tombstones are only in the memtables.
         self.flush()?;
         // A manual compaction returns no error.
         let failures = || self.db.property_int_value(BACKGROUND_ERRORS).map_err(translate);
         let before = failures()?;
         // The records of clients are never deleted.
-        [DOCUMENTS, TAGS].into_iter().try_for_each(|family| self.compact_tombstones(family, is_cancelled))?;
-        if failures()? == before { Ok(()) } else { Err(Error::backend("a compaction failed; RocksDB has logged why")) }
+        [DOCUMENTS, TAGS].into_iter().try_for_each(|family| self.compact_tombstones(family, check_cancelled))?;
+        if failures()? == before {
+            return Ok(());
+        }
+        // RocksDB keeps accepting writes only if the compaction has run out of space.
+        self.check_writable()?;
+        Err(Error::NoSpace { doing: "compacting the documents".into() })
     }
 
-    fn compact_tombstones(&self, family: &str, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
+    fn compact_tombstones(&self, family: &str, check_cancelled: &dyn Fn() -> Result<()>) -> Result<()> {
         let mut options = CompactOptions::default();
         // The last level can hold deleted documents that a view needed during an earlier compaction.
         options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         let mut start = Vec::new();
-        while !is_cancelled() {
+        loop {
+            check_cancelled()?;
             let mut files = self.db.live_files().map_err(translate)?;
             files.retain(|file| file.column_family_name == family && last_key(file) >= &start[..]);
             let with_tombstones = files.iter().filter(|file| file.num_deletions > 0);

@@ -2,33 +2,27 @@
 
 use std::collections::BTreeMap;
 
-use d_engine::state_machine::{Bytes, Entry, Error, Reader, Result};
+use d_engine::state_machine::{Bytes, Reader, Result};
 use rocksdb::WriteBatch;
 
 use crate::command::{Change, Write, tags_of};
-use crate::database::{CLIENTS, DOCUMENTS, Database, Progress, TAGS, tag_key};
+use crate::database::{CLIENTS, DOCUMENTS, Database, Progress, TAGS, tag_key, translate};
 
-pub(crate) struct Transaction<'a> {
+/// The changes of the commands so far, which nothing else sees until they are committed.
+pub struct Transaction<'a> {
     database: &'a Database,
-    progress: Progress,
+    pub(crate) progress: Progress,
     /// The new values by column family and key, which later commands of the chunk must see. `None` is a deletion.
     changes: BTreeMap<(&'static str, Vec<u8>), Option<Bytes>>,
 }
 
 impl<'a> Transaction<'a> {
-    pub(crate) fn new(database: &'a Database, progress: Progress) -> Self {
-        Self { database, progress, changes: BTreeMap::new() }
+    pub(crate) fn new(database: &'a Database) -> Self {
+        Self { database, progress: database.progress(), changes: BTreeMap::new() }
     }
 
-    /// Executes a command unless it has been executed before, and returns its response. `version` is that of the store.
-    pub(crate) fn apply(&mut self, entry: &Entry, version: u32) -> Result<Bytes> {
-        if entry.index <= self.progress.applied.index {
-            return Ok(Bytes::new());
-        }
-        self.progress.applied = entry.id();
-        // The leader has decoded the command, so it comes from a newer version. Skipping it would fork the state.
-        let Write { header, change } = Write::decode(&entry.data, version)
-            .map_err(|error| Error::unsupported(format!("cannot decode command {}: {error}", entry.id())))?;
+    /// Executes a command unless it is a retry, and returns its response.
+    pub(crate) fn apply(&mut self, Write { header, change }: Write<'_>) -> Result<Bytes> {
         if let Some(last) = self.get(CLIENTS, &header.client)? {
             let mut last = Reader::new(&last, "a client's last command");
             match last.u64()? {
@@ -38,12 +32,14 @@ impl<'a> Transaction<'a> {
             }
         }
         let response = match change {
-            Change::Put { document, tags } => self.replace(&header.id, Some(entry.data.slice_ref(document)), &tags)?,
+            Change::Put { document, tags } => {
+                self.replace(&header.id, Some(Bytes::copy_from_slice(document)), &tags)?
+            }
             Change::Delete => self.replace(&header.id, None, &[])?,
             Change::Rename { to } => self.rename(&header.id, &to)?,
         };
         let last = [&header.sequence.to_le_bytes(), response.as_bytes()].concat();
-        self.set(CLIENTS, &header.client, Some(last.into()));
+        self.set(CLIENTS, header.client, Some(last.into()));
         Ok(response.into())
     }
 
@@ -59,10 +55,10 @@ impl<'a> Transaction<'a> {
     fn replace(&mut self, id: &str, new: Option<Bytes>, tags: &[String]) -> Result<&'static str> {
         let old = self.get(DOCUMENTS, id)?;
         for tag in old.as_deref().map_or(Ok(Vec::new()), tags_of)? {
-            self.set(TAGS, &tag_key(&tag, id), None);
+            self.set(TAGS, tag_key(&tag, id), None);
         }
         for tag in tags {
-            self.set(TAGS, &tag_key(tag, id), Some(Bytes::new()));
+            self.set(TAGS, tag_key(tag, id), Some(Bytes::new()));
         }
         self.set(DOCUMENTS, id, new.clone());
         self.progress.documents += u64::from(new.is_some());
@@ -75,10 +71,10 @@ impl<'a> Transaction<'a> {
         })
     }
 
-    pub(crate) fn commit(self) -> Result<Progress> {
-        // The digest of a new database must not depend on whether an empty chunk was applied.
-        if self.progress.applied.index == 0 {
-            return Ok(self.progress);
+    pub(crate) fn commit(self) -> Result<()> {
+        // The digest covers the progress, and a new database of version 0.3.5 has none.
+        if self.progress.applied.index == 0 && self.changes.is_empty() {
+            return Ok(());
         }
         let mut batch = WriteBatch::default();
         for ((family, key), value) in self.changes {
@@ -87,18 +83,17 @@ impl<'a> Transaction<'a> {
                 None => batch.delete_cf(self.database.family(family), key),
             }
         }
-        self.database.write(batch, self.progress)?;
-        Ok(self.progress)
+        self.database.write(batch, self.progress)
     }
 
-    fn get(&self, family: &'static str, key: &str) -> Result<Option<Bytes>> {
-        match self.changes.get(&(family, key.into())) {
+    pub(crate) fn get(&self, family: &'static str, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
+        match self.changes.get(&(family, key.as_ref().into())) {
             Some(changed) => Ok(changed.clone()),
-            None => Ok(self.database.get(family, key)?.map(Bytes::from)),
+            None => Ok(self.database.db.get_cf(self.database.family(family), key).map_err(translate)?.map(Bytes::from)),
         }
     }
 
-    fn set(&mut self, family: &'static str, key: &str, value: Option<Bytes>) {
+    pub(crate) fn set(&mut self, family: &'static str, key: impl Into<Vec<u8>>, value: Option<Bytes>) {
         self.changes.insert((family, key.into()), value);
     }
 }

@@ -1,12 +1,11 @@
-//! Queries and digests of the documents at one point in time.
+//! Queries and scans of the documents at one point in time.
 
-use std::io::{self, Write as _};
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
-use d_engine::state_machine::{ChecksumWriter, DigestView, LogId, Result, StateDigest};
+use d_engine::state_machine::{LogId, Result};
 use rocksdb::{IteratorMode, ReadOptions, Snapshot};
 
-use crate::database::{DOCUMENTS, Database, FAMILIES, Progress, TAGS, tag_key, translate};
+use crate::database::{CLIENTS, DOCUMENTS, Database, META, PROGRESS, Progress, TAGS, tag_key, translate};
 
 const FOUND_MAX: usize = 10_000;
 /// An iterator keeps the files alive that compactions replace, so a long scan takes a new one after this many bytes.
@@ -14,8 +13,10 @@ const ITERATOR_BYTES_MAX: usize = 1 << 20;
 
 /// The state after one entry. Later writes and installed snapshots do not affect it. Its methods may block.
 pub struct View {
-    frozen: Frozen,
+    frozen: Arc<Frozen>,
     progress: Progress,
+    /// Whatever keeps the database's files in place, if the caller does not. It is dropped last.
+    _guard: Option<Box<dyn Send + Sync>>,
 }
 
 self_cell::self_cell! {
@@ -28,8 +29,15 @@ self_cell::self_cell! {
 }
 
 impl View {
-    pub(crate) fn new(database: Arc<Database>, progress: Progress) -> Self {
-        Self { frozen: Frozen::new(database, |database| database.db.snapshot()), progress }
+    pub(crate) fn new(database: &Arc<Database>) -> Self {
+        let progress = database.progress.read().unwrap_or_else(PoisonError::into_inner);
+        let frozen = Frozen::new(Arc::clone(database), |database| database.db.snapshot());
+        Self { frozen: Arc::new(frozen), progress: *progress, _guard: None }
+    }
+
+    /// Returns the view behind `guard` as a value of its own.
+    pub(crate) fn owning(guard: impl std::ops::Deref<Target = Self> + Send + Sync + 'static) -> Self {
+        Self { frozen: Arc::clone(&guard.frozen), progress: guard.progress, _guard: Some(Box::new(guard)) }
     }
 
     /// Returns the last entry that the view reflects.
@@ -47,7 +55,7 @@ impl View {
     /// # Errors
     /// If the database cannot be read.
     pub fn get(&self, id: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
-        self.frozen.borrow_dependent().get_cf(self.frozen.borrow_owner().family(DOCUMENTS), id).map_err(translate)
+        self.get_in(DOCUMENTS, id)
     }
 
     /// Returns the IDs above `after` of the documents with this tag, in order. `limit` is capped at 10,000.
@@ -61,9 +69,16 @@ impl View {
         pairs.map(|pair| Ok(String::from_utf8_lossy(&pair?.0[tag.len() + 1..]).into())).collect()
     }
 
-    /// Passes each column family's name, keys and values to `visit`, in order.
+    pub(crate) fn get_in(&self, family: &str, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
+        self.frozen.borrow_dependent().get_cf(self.frozen.borrow_owner().family(family), key).map_err(translate)
+    }
+
+    /// Passes the progress and every pair to `visit`, in order, each after the name of its column family.
     pub(crate) fn for_each_pair(&self, mut visit: impl FnMut(&str, &[u8], &[u8]) -> Result<()>) -> Result<()> {
-        for family in FAMILIES {
+        if let Some(progress) = self.get_in(META, PROGRESS)? {
+            visit(META, PROGRESS.as_bytes(), &progress)?;
+        }
+        for family in [DOCUMENTS, TAGS, CLIENTS] {
             let mut next = Some(Vec::new());
             while let Some(start) = next.take() {
                 let mut options = ReadOptions::default();
@@ -92,18 +107,3 @@ impl View {
 }
 
 type Pair = (Box<[u8]>, Box<[u8]>);
-
-/// Hashes the pairs, because the files of two healthy replicas differ.
-impl DigestView for View {
-    fn digest(self: Box<Self>, pace: &mut dyn FnMut(usize) -> Result<()>) -> Result<StateDigest> {
-        let mut hash = ChecksumWriter::new(io::sink());
-        self.for_each_pair(|family, key, value| {
-            for part in [family.as_bytes(), key, value] {
-                hash.write_all(&(part.len() as u64).to_le_bytes())?;
-                hash.write_all(part)?;
-            }
-            pace(key.len() + value.len())
-        })?;
-        Ok(StateDigest::of(1, hash.finish().1.as_ref()))
-    }
-}

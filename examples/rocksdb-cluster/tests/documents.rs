@@ -1,7 +1,7 @@
 //! What the laws cannot know: the index, retries, the sharing of files, and adoption.
 #![allow(clippy::unwrap_used, reason = "a test")]
 
-use d_engine::state_machine::{Bytes, Entry, EntryKind, Error, StateMachine as _};
+use d_engine::state_machine::{Bytes, Entry, EntryKind, Error, StateMachine};
 use documents::Documents;
 use documents::command::Header;
 
@@ -9,7 +9,7 @@ fn header(client: &str, sequence: u64, id: &str) -> Header {
     Header { client: client.into(), sequence, id: id.into() }
 }
 
-async fn apply(documents: &Documents, commands: &[Bytes]) -> Vec<Bytes> {
+async fn apply(documents: &dyn StateMachine, commands: &[Bytes]) -> Vec<Bytes> {
     let numbered = (documents.last_applied().index + 1..).zip(commands);
     let chunk = numbered.map(|(index, command)| Entry::new(index, 1, EntryKind::Command, command)).collect();
     documents.apply(chunk).await.unwrap().into_iter().map(|result| result.response).collect()
@@ -54,7 +54,7 @@ async fn a_retry_does_not_undo_a_later_write() {
 #[tokio::test]
 async fn version_1_stops_at_a_renaming_and_version_2_continues_there() {
     let dir = tempfile::tempdir().unwrap();
-    let old = Documents::open_version(dir.path(), 1).unwrap();
+    let old = documents::open::<1>(dir.path()).unwrap();
     apply(&old, &["a", "b"].map(|id| header(id, 1, id).put(&format!(r#"{{"tags": ["was {id}"]}}"#)))).await;
     let rename = header("a", 2, "a").rename("b");
     for unknown in [rename.clone(), r#"{"client": "a", "sequence": 2, "id": "a", "of_version_3": 1}"#.into()] {
@@ -97,12 +97,16 @@ async fn a_snapshot_shares_its_tables_with_both_databases() {
     metadata.checksum = source.generate_snapshot_data(dir.path().into(), source.last_applied()).await.unwrap();
     assert!(target.apply_snapshot_from_file(&metadata, dir.path().into()).await.is_err(), "the entry differs");
     metadata.last_included = source.last_applied();
+    let earlier = target.view();
     target.apply_snapshot_from_file(&metadata, dir.path().into()).await.unwrap();
 
     let files = dir.path().join("db").read_dir().unwrap().map(|file| file.unwrap().path());
     let tables = files.filter(|file| file.extension() == Some("sst".as_ref()));
     assert_eq!(tables.map(|table| table.metadata().unwrap().nlink()).min(), Some(3));
-    assert!(!dir.path().join("target/1").exists(), "the old generation is removed");
+    let old_database = dir.path().join("target/d-engine.gen-1");
+    assert!(old_database.exists() && earlier.get("a").unwrap().is_none(), "a view keeps its database");
+    drop(earlier);
+    assert!(!old_database.exists());
 }
 
 #[tokio::test]
@@ -110,7 +114,7 @@ async fn reclaiming_drops_the_deleted_documents_from_the_tables() {
     let dir = tempfile::tempdir().unwrap();
     let documents = Documents::open(dir.path()).unwrap();
     let table_bytes = || {
-        let files = dir.path().join("1").read_dir().unwrap().map(|file| file.unwrap().path());
+        let files = dir.path().join("d-engine.gen-1").read_dir().unwrap().map(|file| file.unwrap().path());
         let tables = files.filter(|file| file.extension() == Some("sst".as_ref()));
         tables.filter_map(|table| table.metadata().ok()).map(|table| table.len()).sum::<u64>()
     };

@@ -4,15 +4,18 @@
 //! and deletes `d01` with sequence number 41.
 #![allow(clippy::unwrap_used, reason = "a test")]
 
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use d_engine::archive::Archive;
 use d_engine::recovery::{Restore, restore};
-use d_engine::state_machine::{Bytes, StateMachine as _};
+use d_engine::state_machine::{Bytes, Entry, EntryKind, Error, SnapshotChecksum, StateDigest, StateMachine};
+use d_engine::storage::directory::{FileLock, copy_dir};
 use d_engine::{Node, NodeBuilder, NodeConfig};
 use documents::Documents;
+use documents::command::Header;
 use tempfile::TempDir;
 
 fn unpack() -> TempDir {
@@ -56,13 +59,92 @@ async fn assert_has(node: &Node, first: u64, last: u64) {
     assert_eq!(node.report().repairs, []);
 }
 
+fn digest(machine: &dyn StateMachine) -> StateDigest {
+    machine.begin_digest().unwrap().unwrap().digest(&mut |_| Ok(())).unwrap()
+}
+
+fn released_digest(unpacked: &TempDir) -> StateDigest {
+    StateDigest { scheme: 1, sha256: fs::read(unpacked.path().join("digest")).unwrap().try_into().unwrap() }
+}
+
+fn names(dir: &Path) -> Vec<String> {
+    let mut names = Vec::from_iter(dir.read_dir().unwrap().map(|it| it.unwrap().file_name().into_string().unwrap()));
+    names.sort();
+    names
+}
+
 #[test]
 fn the_database_of_fee3edb_keeps_its_digest() {
     let unpacked = unpack();
     let documents = Documents::open(&unpacked.path().join("node/state")).unwrap();
-    let digest = documents.begin_digest().unwrap().unwrap().digest(&mut |_| Ok(())).unwrap();
-    assert_eq!(digest.scheme, 1);
-    assert_eq!(digest.sha256[..], std::fs::read(unpacked.path().join("digest")).unwrap());
+    assert_eq!(digest(&documents), released_digest(&unpacked));
+}
+
+#[tokio::test]
+async fn a_new_member_has_the_digests_and_snapshots_of_fee3edb() {
+    let unpacked = unpack();
+    let last = Documents::open(&unpacked.path().join("node/state")).unwrap().last_applied();
+    let new = documents::open::<2>(&unpacked.path().join("new")).unwrap();
+    assert_eq!(digest(&new), StateDigest::of(1, SnapshotChecksum::of(b"").as_ref()));
+    let chunk = (1..=30).map(|number| {
+        let header = Header { client: "writer".into(), sequence: number, id: format!("d{number:02}") };
+        Entry::new(last.index - 30 + number, last.term, EntryKind::Command, header.put(&document(number)))
+    });
+    new.apply(chunk.collect()).await.unwrap();
+    assert_eq!(digest(&new), released_digest(&unpacked));
+
+    let snapshot = tempfile::tempdir().unwrap();
+    let checksum = new.generate_snapshot_data(snapshot.path().into(), last).await.unwrap();
+    assert_eq!(names(snapshot.path()), ["db"]);
+    let checkpoint = snapshot.path().join("db");
+    let line = |name: &String| format!("{name} {}\n", checkpoint.join(name).metadata().unwrap().len());
+    assert_eq!(checksum, SnapshotChecksum::of(String::from_iter(names(&checkpoint).iter().map(line)).as_bytes()));
+}
+
+/// A crash in an installation of fee3edb leaves these directories, and so does one in the migration.
+#[test]
+fn the_highest_database_of_fee3edb_is_migrated_after_any_crash() {
+    for leftovers in [&["9", "incoming"][..], &["9"], &["incoming"]] {
+        let unpacked = unpack();
+        let state = unpacked.path().join("node/state");
+        fs::rename(state.join("1"), state.join("10")).unwrap();
+        for name in leftovers {
+            fs::create_dir(state.join(name)).unwrap();
+            fs::write(state.join(name).join("000012.sst"), "half removed").unwrap();
+        }
+        assert_eq!(digest(&Documents::open(&state).unwrap()), released_digest(&unpacked));
+        assert_eq!(names(&state), ["LOCK", "d-engine.gen-1", "d-engine.lock"]);
+    }
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir(dir.path().join("incoming")).unwrap();
+    assert_eq!(Documents::open(dir.path()).unwrap().view().count(), 0, "after a crash in the first start");
+}
+
+#[test]
+fn a_directory_of_fee3edb_that_is_in_use_or_damaged_is_left_alone() {
+    let unpacked = unpack();
+    let state = unpacked.path().join("node/state");
+    let lock = FileLock::of_directory(&state).unwrap();
+    assert!(matches!(Documents::open(&state), Err(Error::Locked { .. })));
+    drop(lock);
+    fs::create_dir(state.join("2")).unwrap();
+    assert!(matches!(Documents::open(&state), Err(Error::Corrupt { .. })));
+    assert_eq!(names(&state), ["1", "2", "LOCK"]);
+}
+
+#[test]
+fn a_database_that_fee3edb_has_created_after_the_migration_replaces_nothing() {
+    let unpacked = unpack();
+    let state = unpacked.path().join("node/state");
+    let empty = unpacked.path().join("empty");
+    for dir in [&state, &empty] {
+        Documents::open(dir).unwrap();
+    }
+    copy_dir(&empty.join("d-engine.gen-1"), &state.join("1")).unwrap();
+    let refusal = Documents::open(&state).err().unwrap().to_string();
+    assert!(refusal.contains("1 (at entry 0)") && refusal.contains("d-engine.gen-1 (at entry 3"), "{refusal}");
+    fs::rename(state.join("1"), empty.join("aside")).unwrap();
+    assert_eq!(digest(&Documents::open(&state).unwrap()), released_digest(&unpacked));
 }
 
 #[tokio::test(flavor = "multi_thread")]

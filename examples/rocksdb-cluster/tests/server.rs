@@ -104,7 +104,7 @@ async fn an_archive_of_a_damaged_table_is_neither_verified_nor_restored() {
     let server = Server::start();
     server.put("a", &format!(r#"{{"numbers": {:?}}}"#, Vec::from_iter(0..5_000))).await;
     server.expect("snapshot save archive --token-file admin", true, "verified");
-    let generation = fs::read_dir(server.dir.path().join("data/state/1")).unwrap();
+    let generation = fs::read_dir(server.dir.path().join("data/state/d-engine.gen-1")).unwrap();
     let tables = generation.flatten().map(|file| file.path()).filter(|path| path.extension() == Some("sst".as_ref()));
     let table = tables.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
     File::options().write(true).open(table).unwrap().write_all_at(b"XXXX", 1_000).unwrap();

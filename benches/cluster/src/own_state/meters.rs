@@ -36,8 +36,12 @@ fn allocated(path: &Path, seen: &mut HashSet<u64>) -> u64 {
 
 /// The number of the example's database, which rises whenever it installs a snapshot.
 pub(super) fn generation(data: &Path) -> Result<u64> {
-    let numbers = fs::read_dir(data.join("state"))?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    numbers.max().ok_or_else(|| "the node has no database".into())
+    let number = |entry: fs::DirEntry| entry.file_name().to_str()?.trim_start_matches("d-engine.gen-").parse().ok();
+    fs::read_dir(data.join("state"))?
+        .flatten()
+        .filter_map(number)
+        .max()
+        .ok_or_else(|| "the node has no database".into())
 }
 
 /// The bytes of a process's `read` and `write` calls, cached or not. Linux does not count `recv` and `send`.
