@@ -11,7 +11,7 @@ use d_engine_core::platform::FileExt;
 use super::process::jobs::{announce, judged_elsewhere};
 use super::{CrashLaw, NO_DIRECTORY, Setup};
 use crate::crash::files::{copy_dir, files_below, in_memory};
-use crate::crash::subject::{History, Style, Subject, Unreadable};
+use crate::crash::subject::{Files, History, Style, Subject, Unreadable};
 use crate::suite::law::{Early, LawResult, Outcome, Violation, Why, held, not_checked};
 use crate::suite::show::Show;
 
@@ -81,11 +81,13 @@ pub(super) async fn judge<S: Subject>(root: &S, below: bool) -> LawResult {
             Err(error) if below && error.kind() == std::io::ErrorKind::NotFound => continue,
             made => WHY.ok("corrupting a copy of the store", made.map_err(Error::from))?,
         }
-        let shown = match store {
-            Some(store) => read(&damaged, &store, &truth.exact).await,
-            None => look(&damaged, &truth.exact).await,
+        let store = match store {
+            Some(store) => Ok(store),
+            None => open_twice(&damaged).await,
         };
-        judge_one(&damaged, &truth, damage, &good, shown)?;
+        if let Ok(store) = store {
+            judge_one(&damaged, store, &truth, damage, &good).await?;
+        }
         is_checked = true;
     }
     if is_checked { held() } else { not_checked("the store has no data in the directory that was passed to at(dir)") }
@@ -118,13 +120,12 @@ async fn build<S: Subject>(subject: &S) -> Result<Truth<S::State>, Violation> {
     Ok(Truth { exact: history.state, group_earlier, ever })
 }
 
-async fn look<S: Subject>(subject: &S, exact: &S::State) -> Result<S::State, Unreadable> {
-    let store = match subject.open().await {
+async fn open_twice<S: Subject>(subject: &S) -> Result<S::Store, Error> {
+    match subject.open().await {
         // A supervisor restarts the node, so a failed open must not destroy the evidence.
-        Err(_) => subject.open().await?,
-        Ok(store) => store,
-    };
-    read(subject, &store, exact).await
+        Err(_) => subject.open().await,
+        store => store,
+    }
 }
 
 async fn read<S: Subject>(subject: &S, store: &S::Store, exact: &S::State) -> Result<S::State, Unreadable> {
@@ -139,12 +140,12 @@ async fn read<S: Subject>(subject: &S, store: &S::Store, exact: &S::State) -> Re
     shown
 }
 
-fn judge_one<S: Subject>(
+async fn judge_one<S: Subject>(
     subject: &S,
+    store: S::Store,
     truth: &Truth<S::State>,
     damage: &Damage,
     good: &Path,
-    shown: Result<S::State, Unreadable>,
 ) -> Result<(), Violation> {
     let accepted: &[S::State] = match damage.kind {
         Kind::Removed if S::MAY_BEGIN_ANEW => &truth.ever[..1],
@@ -153,12 +154,21 @@ fn judge_one<S: Subject>(
         Kind::Flip { .. } => &truth.group_earlier[..],
         Kind::Cut | Kind::ZeroSector => &truth.ever[..],
     };
-    let found = match shown {
-        Err(Unreadable::Refused(_)) => return Ok(()),
-        Ok(state) if state == truth.exact || accepted.contains(&state) => return Ok(()),
-        Ok(state) => subject.describe(&state),
-        Err(inconsistent) => inconsistent.describe(),
+    let mut candidates = Vec::from_iter(accepted.iter().chain([&truth.exact]));
+    let checked = match read(subject, &store, &truth.exact).await {
+        Err(Unreadable::Refused(_)) => Ok(()),
+        Ok(state) if candidates.contains(&&state) => {
+            candidates.retain(|candidate| **candidate == state);
+            Ok(())
+        }
+        Ok(state) => Err(subject.describe(&state)),
+        Err(inconsistent) => Err(inconsistent.describe()),
     };
+    let found = match checked {
+        Ok(()) => subject.confirm(store, &candidates, Files::Damaged).await.err(),
+        Err(found) => Some(found),
+    };
+    let Some(found) = found else { return Ok(()) };
     let expected = format!(
         "with {}, the store either returns Corrupt or has exactly its original contents: [{}]",
         damage.describe(good),

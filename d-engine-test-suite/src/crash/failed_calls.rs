@@ -166,6 +166,10 @@ fn hear_out<S: Subject>(writer: &mut Writer<'_, S>, what: &str) -> Result<bool, 
     loop {
         match writer.hear(writer.silence_max)? {
             Said::Line(line) if line == "end" => ended = true,
+            Said::Line(line) if line.starts_with("swallowed") => {
+                let found = line.split(crate::crash::process::FIELD).nth(1).unwrap_or_default();
+                return Err(writer.swallowed(what, found));
+            }
             Said::Line(line) => match line.strip_prefix("alive") {
                 Some(call) => {
                     return Err(writer.still_alive(what, call.trim_start_matches(crate::crash::process::FIELD)));
@@ -195,6 +199,9 @@ pub(super) async fn write_until_failure<S: Subject>(root: &S, dir: &Path, seed: 
         if let Err(error) = subject.run(&store, call.clone()).await {
             failed(history.calls, &error);
             return try_on(&subject, &store, &call, &before).await;
+        }
+        if let Some(missing) = subject.missing_effect(&store, &call, &history.state) {
+            return say_to_parent(&["swallowed", &missing]);
         }
         if durable {
             say_to_parent(&["durable", &history.calls.to_string()]);

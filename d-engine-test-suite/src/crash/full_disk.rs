@@ -9,7 +9,7 @@ use d_engine_core::Error;
 use super::process::jobs::{announce, judged_elsewhere};
 use super::{CrashLaw, NO_DIRECTORY, Setup};
 use crate::crash::mount::Tmpfs;
-use crate::crash::subject::{History, Style, Subject, Unreadable};
+use crate::crash::subject::{History, Style, Subject, Unreadable, expect_whole};
 use crate::suite::law::{Early, LawResult, Outcome, Violation, Why, held, missing, not_checked};
 
 const WHY: Why = Why("");
@@ -17,6 +17,8 @@ const BYTES: u64 = 64 << 20;
 /// Growing calls, of at least 48 KiB each: more than the file system holds.
 const CALLS: u64 = 1500;
 const REMEDY: &str = "run the tests as root on Linux (in a container, use --privileged)";
+const OPT_OUT: &str =
+    "unless the builder's `refuses_cleanly_when_full` (the constant `REFUSES_CLEANLY_WHEN_FULL`) is false";
 
 /// A full disk is refused with `NoSpace`, costs nothing and is over when there is space again.
 pub(crate) async fn full_disk<S: Subject>(law: CrashLaw<'_, S>) -> Result<Outcome, Early> {
@@ -48,8 +50,22 @@ pub(super) async fn judge<S: Subject>(root: &S, dir: &Path) -> LawResult {
     if !subject.refuses_cleanly_when_full() {
         return recovers(&subject, store, filler, &history.possible).await;
     }
+    continues(&subject, store, filler, history, refused).await.map_err(|violation| {
+        let (expected, found) = violation.parts();
+        WHY.violation(format!("{expected}, {OPT_OUT}"), found)
+    })
+}
+
+/// A store that refuses cleanly is unchanged, and accepts the `refused` call once there is space.
+async fn continues<S: Subject>(
+    subject: &S,
+    store: S::Store,
+    filler: Filler,
+    mut history: History<'_, S>,
+    refused: S::Call,
+) -> LawResult {
     let before = history.state.clone();
-    let shown = read(&subject, &store, "on a full disk").await?;
+    let shown = read(subject, &store, "on a full disk").await?;
     let when = "after a call fails because the disk is full, the store's state";
     WHY.equal(when, subject.describe(&shown), subject.describe(&before))?;
     drop(filler);
@@ -64,9 +80,10 @@ pub(super) async fn judge<S: Subject>(root: &S, dir: &Path) -> LawResult {
     }
     drop(store);
     let store = WHY.ok("reopening the store", subject.open().await)?;
-    let shown = read(&subject, &store, "after a restart").await?;
+    let shown = read(subject, &store, "after a restart").await?;
     let when = "after recovering from a full disk and restarting, the store's state";
     WHY.equal(when, subject.describe(&shown), subject.describe(&history.state))?;
+    expect_whole(subject, store, shown, &[history.state], WHY, "after recovering from a full disk").await?;
     held()
 }
 
@@ -87,14 +104,20 @@ async fn write_until_refused<S: Subject>(
         let (call, _) = history.step(if number % 4 == 0 { Style::Flush } else { Style::Growing });
         match subject.run(store, call.clone()).await {
             Ok(()) if number % 4 == 0 => history.settle(),
-            Ok(()) => {}
+            Ok(()) => {
+                if let Some(missing) = subject.missing_effect(store, &call, &history.state) {
+                    return Err(
+                        WHY.violation("a write to a full disk either takes effect or returns an error", missing)
+                    );
+                }
+            }
             Err(error) => {
                 let possible = std::mem::take(&mut history.possible);
                 *history = before;
                 history.possible = possible;
                 let clean = matches!(error, Error::NoSpace { .. }) || !subject.refuses_cleanly_when_full();
-                let expected = "a call that runs out of disk space fails with NoSpace";
-                WHY.holds(expected, clean, format!("call {number} failed with a different error: {error}"))?;
+                let expected = format!("a call that runs out of disk space fails with NoSpace, {OPT_OUT}");
+                WHY.holds(&expected, clean, format!("call {number} failed with a different error: {error}"))?;
                 return Ok(Some(call));
             }
         }
@@ -112,6 +135,7 @@ async fn recovers<S: Subject>(subject: &S, store: S::Store, filler: Filler, poss
     let expected = "after filling the disk and restarting, the store contains all flushed writes and no partial writes";
     WHY.holds(expected, possible.contains(&shown), subject.describe(&shown))?;
     WHY.ok("after filling the disk and restarting, calling flush()", subject.run(&store, subject.flush()).await)?;
+    expect_whole(subject, store, shown, possible, WHY, "after filling the disk and restarting").await?;
     held()
 }
 

@@ -7,7 +7,7 @@ use d_engine_core::Error;
 
 use super::synced::between_calls;
 use super::{CrashLaw, Setup};
-use crate::crash::subject::{History, Style, Subject};
+use crate::crash::subject::{History, Style, Subject, expect_whole};
 use crate::suite::law::{Early, Outcome, Violation, Why, held};
 
 /// A simulated disk that tracks which writes were synced, for stores whose file I/O can be redirected.
@@ -136,7 +136,9 @@ async fn look_at_image<S: Subject>(
 ) -> Result<(), Violation> {
     let store = why.ok(&format!("opening a crash image (seed {seed})"), image.open())?;
     match look(subject, why, &store, possible, seed).await? {
-        Some(_) => Ok(()),
+        Some(shown) => expect_whole(subject, store, shown, possible, why, &format!("in a crash image (seed {seed})"))
+            .await
+            .map(drop),
         None => Err(why.violation(format!("a crash image (seed {seed}) is readable"), "a read failed")),
     }
 }
@@ -150,8 +152,8 @@ async fn look<S: Subject>(
     seed: u64,
 ) -> Result<Option<S::State>, Violation> {
     let Ok(shown) = subject.read(store).await else { return Ok(None) };
-    if possible.contains(&shown) {
-        return Ok(Some(shown));
+    if let Some(state) = possible.iter().find(|state| **state == shown) {
+        return Ok(Some(state.clone()));
     }
     let describe = |state: Option<&S::State>| state.map_or_else(String::new, |state| subject.describe(state));
     let expected = format!(

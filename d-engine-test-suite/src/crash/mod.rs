@@ -46,7 +46,7 @@ use tempfile::TempDir;
 pub(crate) use torn::{torn, torn_unless_synced};
 
 use crate::crash::process::{Child, SILENCE_MAX, is_child, report_progress};
-use crate::crash::subject::{Subject, Unreadable};
+use crate::crash::subject::{Subject, Unreadable, expect_whole};
 use crate::reopen::open_patiently;
 use crate::suite::law::{Early, LawResult, Violation, Why, not_checked};
 
@@ -129,18 +129,23 @@ impl<'a, S: Subject> Setup<'a, S> {
 
     /// Opens a store and reads it.
     async fn open_and_read(&self, subject: &S, when: &str) -> Result<S::State, Violation> {
+        Ok(self.open_and_keep(subject, when).await?.1)
+    }
+
+    async fn open_and_keep(&self, subject: &S, when: &str) -> Result<(S::Store, S::State), Violation> {
         report_progress("opening and reading the store");
         let store = self.why.ok(&format!("{when}, opening the store"), open_patiently(|| subject.open()).await)?;
         let unreadable =
             |error: Unreadable| self.why.violation(format!("{when}, the store is readable"), error.describe());
-        subject.read(&store).await.map_err(unreadable)
+        let state = subject.read(&store).await.map_err(unreadable)?;
+        Ok((store, state))
     }
 
     /// Opens a store; what it shows must be one of the possible states.
     async fn expect_state(&self, subject: &S, possible: &[S::State], when: &str) -> Result<S::State, Violation> {
-        let found = self.open_and_read(subject, when).await?;
+        let (store, found) = self.open_and_keep(subject, when).await?;
         if possible.contains(&found) {
-            return Ok(found);
+            return expect_whole(subject, store, found, possible, self.why, when).await;
         }
         let describe = |state: Option<&S::State>| state.map_or_else(String::new, |state| self.subject.describe(state));
         let expected = format!(

@@ -8,6 +8,7 @@ use std::path::Path;
 use d_engine_core::{Error, StoreLimits};
 
 use crate::crash::Opens;
+use crate::suite::law::{Violation, Why};
 use crate::suite::show::Show;
 
 /// A store as the crash laws see it: calls, and the state that they lead to.
@@ -97,6 +98,22 @@ pub(crate) trait Subject: Sized {
         None
     }
 
+    /// Closes a store that [`read`](Self::read) cannot tell from the `candidates`, and compares whatever the model does not predict.
+    /// Returns the candidate that it matches, if any could be compared, or else describes the difference.
+    async fn confirm(
+        &self,
+        _store: Self::Store,
+        _candidates: &[&Self::State],
+        _files: Files,
+    ) -> Result<Option<Self::State>, String> {
+        Ok(None)
+    }
+
+    /// Names an effect of a successful call, which has led to `state`, that the store does not show.
+    fn missing_effect(&self, _store: &Self::Store, _call: &Self::Call, _state: &Self::State) -> Option<String> {
+        None
+    }
+
     /// A call that is legal in a state; `number` makes its content unlike that of every other call.
     fn call(&self, state: &Self::State, style: Style, random: &mut fastrand::Rng, number: u64) -> Self::Call;
 
@@ -128,6 +145,33 @@ pub(crate) trait Subject: Sized {
 }
 
 pub(crate) type Overlapping = Box<dyn FnOnce() -> Result<(), Error> + Send>;
+
+/// The condition of a store's files.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Files {
+    Intact,
+    /// Any call may fail, and the store is not used again.
+    Damaged,
+}
+
+/// Closes an intact store that has `shown` one of the `possible` states, and checks the rest of it. Returns the model's version of
+/// that state, which knows its history.
+pub(crate) async fn expect_whole<S: Subject>(
+    subject: &S,
+    store: S::Store,
+    shown: S::State,
+    possible: &[S::State],
+    why: Why,
+    when: &str,
+) -> Result<S::State, Violation> {
+    let candidates = Vec::from_iter(possible.iter().filter(|state| **state == shown));
+    match subject.confirm(store, &candidates, Files::Intact).await {
+        Ok(confirmed) => Ok(confirmed.unwrap_or(shown)),
+        Err(found) => {
+            Err(why.violation(format!("{when}, every part of the store is at [{}]", subject.describe(&shown)), found))
+        }
+    }
+}
 
 /// What every subject over a [`BuilderIn`](crate::crash::redirect::BuilderIn) gets from the builder.
 macro_rules! from_builder {

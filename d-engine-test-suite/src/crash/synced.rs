@@ -88,14 +88,14 @@ pub(super) async fn expect_synced<S: Subject>(
     state: &S::State,
     call: &str,
 ) -> Result<(), Violation> {
-    let shown = images.look(disk, &mut |_, _| 0).await?;
+    let shown = images.look(state, disk, &mut |_, _| 0).await?;
     if shown.as_ref().is_ok_and(|shown| shown == state) {
         return Ok(());
     }
     // Not all of it matters: space that was prepared, for one, may be lost.
     let (mut guilty, mut others) = (Vec::new(), Vec::new());
     for (id, words) in disk.unsynced() {
-        let alone = images.look(disk, &mut |one, changes| if one == id { 0 } else { changes }).await?;
+        let alone = images.look(state, disk, &mut |one, changes| if one == id { 0 } else { changes }).await?;
         let matters = !alone.is_ok_and(|shown| shown == *state);
         if matters { &mut guilty } else { &mut others }.push(words);
     }

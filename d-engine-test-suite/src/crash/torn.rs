@@ -12,7 +12,7 @@ use super::process::jobs::{announce, judged_elsewhere};
 use super::strace::Traced;
 use super::{CrashLaw, Setup};
 use crate::crash::files::{copy_dir, files_below, in_memory};
-use crate::crash::subject::{History, Style, Subject, Unreadable};
+use crate::crash::subject::{History, Style, Subject, Unreadable, expect_whole};
 use crate::model::is_quick;
 use crate::suite::law::{Early, LawResult, Outcome, Violation, Why, held, not_checked};
 
@@ -173,15 +173,15 @@ async fn judge_one<S: Subject>(root: &S, trial: &Path, seed: u64, what: &str) ->
     let store = WHY.ok(&format!("after {what}, opening the store"), subject.open().await)?;
     let shown = subject.read(&store).await.map_err(unreadable)?;
     let History { possible, state: after, .. } = expected(&subject, seed);
-    if !possible.contains(&shown) {
+    let Some(state) = possible.iter().find(|state| **state == shown) else {
         let expected = format!(
             "after {what}, the store contains either all of that write or none of it: [{}] or [{}]",
             subject.describe(&possible[0]),
             subject.describe(&after)
         );
         return Err(WHY.violation(expected, subject.describe(&shown)));
-    }
-    let mut history = History::new(&subject, shown, seed + 1000, false);
+    };
+    let mut history = History::new(&subject, state.clone(), seed + 1000, false);
     for style in [Style::Unflushed, Style::Flush] {
         let (call, _) = history.step(style);
         WHY.ok(&format!("after {what}, the next write"), subject.run(&store, call).await)?;
@@ -191,7 +191,9 @@ async fn judge_one<S: Subject>(root: &S, trial: &Path, seed: u64, what: &str) ->
         WHY.ok(&format!("after {what} and one more flushed write, reopening the store"), subject.open().await)?;
     let shown = subject.read(&store).await.map_err(unreadable)?;
     let when = format!("after {what} and one more flushed write, the reopened store's state");
-    WHY.equal(&when, subject.describe(&shown), subject.describe(&history.state))
+    WHY.equal(&when, subject.describe(&shown), subject.describe(&history.state))?;
+    let when = format!("after {what} and one more flushed write");
+    expect_whole(&subject, store, shown, &[history.state], WHY, &when).await.map(drop)
 }
 
 /// The history that ends with the torn call. It begins in an empty store.

@@ -1,6 +1,7 @@
 //! The laws of [`StateMachine`], which applies committed entries.
 
 use std::ffi::OsString;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ pub mod laws;
 mod reference;
 mod snapshots;
 mod subject;
+mod whole;
 
 /// By which other processes know this suite.
 const SUITE: &str = "state machine";
@@ -65,6 +67,16 @@ pub trait StateMachineBuilder: Send + Sync {
     /// compare responses, for example before and after a snapshot. The default requests a digest of the built-in state machine.
     fn question(&self) -> Bytes {
         KvQuery::Digest.encode()
+    }
+
+    /// Creates a database where [`build`](Self::build) opens it, as a program without d-engine would have left it: with the item of
+    /// [`command`](Self::command)`(n)` for each of these `n`, and without a last applied entry. It runs after
+    /// [`cleanup`](Self::cleanup). Implement it if users adopt existing databases.
+    ///
+    /// # Errors
+    /// The default returns `Unsupported`, and a populated start is then not checked.
+    async fn populate(&self, _items: RangeInclusive<u64>) -> Result<(), Error> {
+        Err(Error::unsupported("populating a database"))
     }
 
     /// Return true if all state is lost when the process restarts. The reopen laws are then not checked.
@@ -119,6 +131,7 @@ macro_rules! __state_machine_laws {
                 equal_states_have_equal_digests
                 different_states_have_different_digests
                 a_digest_holds_its_moment
+                a_populated_start_is_part_of_the_state
                 flushed_state_survives_a_reopen
                 a_reopen_shows_the_state_after_some_entry
                 an_installed_snapshot_is_durable_on_return
@@ -198,6 +211,7 @@ impl<B: StateMachineBuilder> Suite<B> for StateMachineTestSuite {
         "a_durable_state_keeps_its_promise",
         "a_crash_in_an_installation_leaves_one_state",
         "a_durable_state_is_flushed_under_a_view",
+        "a_populated_start_is_part_of_the_state",
     ];
 
     fn laws() -> Vec<Law<B>> {

@@ -7,8 +7,9 @@ use tempfile::TempDir;
 
 use super::StateMachineBuilder;
 use super::snapshots::Snapshot;
+use super::whole::Whole;
 use crate::crash::redirect::BuilderIn;
-use crate::crash::subject::{Overlapping, Style, Subject, Unreadable};
+use crate::crash::subject::{Files, Overlapping, Style, Subject, Unreadable};
 use crate::entries;
 use crate::model::data::SOME_THOUSANDS;
 use crate::suite::show::Show;
@@ -17,12 +18,26 @@ use crate::suite::show::Show;
 pub(crate) struct Machine<'b, B>(pub(crate) BuilderIn<'b, B>);
 
 /// The state after some commands: command `n` was applied at index `n`.
-#[derive(Clone, PartialEq)]
+#[derive(Clone)]
 pub(crate) struct Applied {
     last: LogId,
     len: usize,
     /// Which commands, where the machine has keys.
     commands: Vec<u64>,
+    /// The first `len` of these entries have led here. Only the model knows them.
+    log: Option<Arc<[LogId]>>,
+}
+
+impl Applied {
+    fn log(&self) -> Option<&[LogId]> {
+        self.log.as_ref()?.get(..self.len)
+    }
+}
+
+impl PartialEq for Applied {
+    fn eq(&self, other: &Self) -> bool {
+        (self.last, self.len, &self.commands) == (other.last, other.len, &other.commands)
+    }
 }
 
 /// A call to a machine.
@@ -159,7 +174,7 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
     }
 
     fn empty(&self) -> Applied {
-        Applied { last: LogId::default(), len: 0, commands: Vec::new() }
+        Applied { last: LogId::default(), len: 0, commands: Vec::new(), log: Some(Arc::default()) }
     }
 
     async fn read(&self, store: &Self::Store) -> Result<Applied, Unreadable> {
@@ -178,7 +193,53 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
             }
             commands.push(n);
         }
-        Ok(Applied { last, len, commands })
+        Ok(Applied { last, len, commands, log: (last.index == 0).then(Arc::default) })
+    }
+
+    async fn confirm(
+        &self,
+        store: Self::Store,
+        candidates: &[&Applied],
+        files: Files,
+    ) -> Result<Option<Applied>, String> {
+        let last = store.last_applied();
+        let candidates = Vec::from_iter(candidates.iter().filter(|state| state.last == last));
+        let Some(logs) = candidates.iter().map(|state| state.log()).collect::<Option<Vec<_>>>() else {
+            return Ok(None);
+        };
+        // All of the built-in state machine is in one store, whose own laws compare every key. And a state machine that was reset
+        // need not have the digest of a new one.
+        if store.built_in().is_some() || last.index == 0 {
+            return Ok(candidates.first().map(|state| Applied::clone(state)));
+        }
+        let Some(longest) = logs.iter().max_by_key(|log| log.len()) else { return Ok(None) };
+        let found = Whole::of(&*self.0, store, longest, files).await;
+        let mut difference = None;
+        for (state, log) in candidates.iter().zip(&logs) {
+            difference = found.difference_from_replay(self, log).await;
+            if difference.is_none() {
+                return Ok(Some(Applied::clone(state)));
+            }
+        }
+        difference.map_or(Ok(None), Err)
+    }
+
+    fn missing_effect(&self, store: &Self::Store, call: &MachineCall, state: &Applied) -> Option<String> {
+        if !matches!(call, MachineCall::Apply(..)) || store.built_in().is_some() {
+            return None;
+        }
+        let Applied { last, len, .. } = state;
+        let found = if store.last_applied() != *last {
+            format!("last_applied() is {}", store.last_applied())
+        } else if self.0.key(last.index).is_some_and(|key| matches!(store.get(&key), Ok(None))) {
+            "get() does not find its last command".to_owned()
+        // `len` cannot report an error, so it counts only while reads work.
+        } else if store.read_at(self.0.question()).is_ok() && store.len() != *len {
+            format!("len() is {} instead of {len}", store.len())
+        } else {
+            return None;
+        };
+        Some(format!("apply() has succeeded for a chunk that ends with entry {last}, but {found}"))
     }
 
     fn call(&self, state: &Applied, style: Style, random: &mut fastrand::Rng, number: u64) -> MachineCall {
@@ -230,7 +291,9 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
         match call {
             MachineCall::Apply(indexes, term) | MachineCall::UnderView(indexes, term) => {
                 let keyed = self.0.key(1).is_some();
-                let mut state = state.clone();
+                let ids = indexes.iter().map(|index| LogId::new(*term, *index));
+                let log = state.log().map(|log| log.iter().copied().chain(ids).collect());
+                let mut state = Applied { log, ..state.clone() };
                 let after = |n: &u64| {
                     state.last = LogId::new(*term, *n);
                     state.len += 1;
@@ -268,7 +331,7 @@ impl<B: StateMachineBuilder> Subject for Machine<'_, B> {
     }
 
     fn describe(&self, state: &Applied) -> String {
-        let Applied { last, len, commands } = state;
+        let Applied { last, len, commands, .. } = state;
         let ends: Vec<u64> = commands.iter().rev().take(8).rev().copied().collect();
         let sum = d_engine_core::checksum(&[&commands.iter().flat_map(|n| n.to_le_bytes()).collect::<Vec<_>>()]);
         format!("last_applied {last}, {len} items, most recent commands {ends:?}, checksum {sum:08x}")

@@ -42,6 +42,7 @@ const EVERYWHERE: &[(&str, &[&str])] = &[
     ("snapshots", &["_snapshot_"]),
     ("checkpoints", &["a_checkpoint_"]),
     ("durable state", &["a_durable_state_", "_in_an_installation_"]),
+    ("adopted databases", &["a_populated_start_"]),
     ("digests", &["_digest"]),
     ("reopening", &["reopen", "_durable_on_return", "_stay_away"]),
 ];

@@ -98,6 +98,13 @@ faults! {
     InstalledFileIsWritten
     CancellationIsIgnored
     CancelledSnapshotSucceeds
+    QueriedIndexIsInASecondBatch
+    DigestedIndexIsInASecondBatch
+    FailedCommitIsSwallowed
+    FailedReadIsAResponse
+    SnapshotOmitsExistingRows
+    DigestOmitsExistingRows
+    InstallKeepsExistingRows
 }
 
 thread_local! {

@@ -10,6 +10,7 @@ mod every_method;
 mod external;
 mod fault;
 mod in_memory;
+mod indexed_machine;
 mod minimal_machines;
 mod remote_checkpoints;
 mod toy_dir;

@@ -1,6 +1,7 @@
 //! Runs the state machine laws on an [`OnDiskState`].
 
 use std::marker::PhantomData;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -90,6 +91,17 @@ impl<L: OnDiskLaws> StateMachineBuilder for OnDiskBuilder<L> {
             std::fs::remove_dir_all(&self.dir)?;
         }
         Ok(())
+    }
+
+    async fn populate(&self, items: RangeInclusive<u64>) -> Result<()> {
+        std::fs::create_dir_all(&self.dir)?;
+        let state = L::State::create(&self.dir, &L::options())?;
+        state.write(|transaction| {
+            items
+                .map(L::command)
+                .try_for_each(|command| L::State::apply(transaction, L::State::decode(&command)?).map(drop))
+        })?;
+        state.flush()
     }
 
     fn at(dir: &Path) -> Option<Self> {

@@ -17,7 +17,7 @@ use super::Setup;
 use super::files::in_memory;
 use super::process::{FIELD, SILENCE_MAX, Said, report_progress};
 use super::strace::{Images, SEED, Step, Traced, syscalls};
-use super::subject::{History, Style, Subject};
+use super::subject::{History, Style, Subject, expect_whole};
 use super::synced::expect_synced;
 use crate::model::is_quick;
 use crate::suite::law::Violation;
@@ -196,8 +196,11 @@ impl<S: Subject> Trial<'_, S> {
             return Err(why.violation("the store returns an error", death));
         }
         possible.extend(history.possible.iter().map(|state| subject.describe(state)));
-        let found = subject.describe(&self.setup.open_and_read(&self.setup.at(&self.dir)?, "after a restart").await?);
-        why.holds(&format!("{expected}, such as [{}]", possible[0]), possible.contains(&found), found)
+        let restarted = self.setup.at(&self.dir)?;
+        let (store, shown) = self.setup.open_and_keep(&restarted, "after a restart").await?;
+        let found = subject.describe(&shown);
+        why.holds(&format!("{expected}, such as [{}]", possible[0]), possible.contains(&found), found)?;
+        expect_whole(&restarted, store, shown, &history.possible, *why, "after a restart").await.map(drop)
     }
 
     /// An fsync whose failure was not reported must not have been needed.

@@ -205,6 +205,10 @@ impl<'a, S: Subject> Writer<'a, S> {
         self.why.violation(expected, format!("a later call succeeded ({call}); first error: {failure}"))
     }
 
+    pub(crate) fn swallowed(&self, what: &str, found: &str) -> Violation {
+        self.why.violation(format!("with {what}, a write either takes effect or returns an error"), found)
+    }
+
     pub(crate) fn hangs(&self) -> Violation {
         let found = format!("no output for {} s", self.silence_max.as_secs());
         self.why.violation("the writer process makes progress", found)

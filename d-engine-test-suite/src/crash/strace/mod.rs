@@ -17,7 +17,7 @@ use self::syscalls::{self as trace, Call};
 use crate::crash::Setup;
 use crate::crash::files::{files_below, in_memory};
 use crate::crash::process::{FIELD, MARK, report_progress};
-use crate::crash::subject::{History, Style, Subject};
+use crate::crash::subject::{Files, History, Style, Subject};
 use crate::reopen::{counted, open_patiently};
 use crate::suite::law::{Early, Violation, Why, missing, not_checked};
 use crate::suite::show::Show;
@@ -217,16 +217,22 @@ impl<'a, S: Subject> Images<'a, S> {
         Ok(files.iter().map(|file| (file.to_string_lossy().replace(char::is_numeric, ""), is_empty(file))).collect())
     }
 
-    /// What the store shows; or, in words, that it cannot.
+    /// What the store shows; or, in words, that it cannot, or that only a part of it is in the `expected` state.
     pub(crate) async fn look(
         &self,
+        expected: &S::State,
         disk: &DiskModel,
         survivors: &mut Survivors<'_>,
     ) -> Result<Result<S::State, String>, Violation> {
         let subject = self.make(disk, survivors)?;
         Ok(match open_patiently(|| subject.open()).await {
             Err(error) => Err(format!("opening the store fails with \"{error}\"")),
-            Ok(store) => subject.read(&store).await.map_err(|unreadable| unreadable.describe()),
+            Ok(store) => match subject.read(&store).await {
+                Ok(shown) if shown == *expected => {
+                    subject.confirm(store, &[expected], Files::Intact).await.map(|_| shown)
+                }
+                shown => shown.map_err(|unreadable| unreadable.describe()),
+            },
         })
     }
 }

@@ -83,7 +83,7 @@ pub async fn a_digest_holds_its_moment<B: StateMachineBuilder>(builder: &B) -> L
     held()
 }
 
-fn digest(why: Why, machine: &dyn StateMachine) -> Result<Option<StateDigest>, Violation> {
+pub(super) fn digest(why: Why, machine: &dyn StateMachine) -> Result<Option<StateDigest>, Violation> {
     finish(why, begin(why, machine)?)
 }
 

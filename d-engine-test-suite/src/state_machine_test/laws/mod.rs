@@ -1,4 +1,4 @@
-//! The individual laws. Each starts with an empty, started state machine.
+//! The individual laws. Each starts with an empty, started state machine, except that of a populated start.
 
 mod apply;
 mod contents;
@@ -7,6 +7,7 @@ mod digest;
 mod history;
 mod large_chunks;
 mod model;
+mod populated;
 mod readers;
 mod reopen;
 mod shared_files;
@@ -24,6 +25,7 @@ pub use digest::*;
 pub use history::*;
 pub use large_chunks::*;
 pub use model::*;
+pub use populated::*;
 pub use readers::*;
 pub use reopen::*;
 pub use shared_files::*;
