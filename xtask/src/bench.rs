@@ -31,7 +31,7 @@ pub(crate) enum Benchmark {
     Large(Options),
     /// One node on each backend: a restart after kill -9, compared with a clean restart
     Restart(Options),
-    /// A state machine with its own RocksDB database: disk space, purges, a new member, a restart and a shutdown
+    /// A state machine with its own database: throughput, disk space, purges, a new member, a restart and a shutdown
     OwnState(Options),
     /// Three nodes compared with etcd
     Peers(Options),

@@ -55,7 +55,7 @@ enum Benchmark {
     Large(large::Large),
     /// One node on each backend: a restart after kill -9, compared with a clean restart
     Restart(restart::Restart),
-    /// A state machine with its own RocksDB database: disk space, purges, a new member, a restart and a shutdown
+    /// A state machine with its own database: throughput, disk space, purges, a new member, a restart and a shutdown
     OwnState(own_state::OwnState),
 }
 

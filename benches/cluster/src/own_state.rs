@@ -1,12 +1,14 @@
-//! What a state machine with its own database costs: disk space, purges, a new member, a restart and a shutdown.
+//! What a state machine with its own database costs: throughput, disk space, purges, a new member, a restart and a shutdown.
 
 mod meters;
+mod throughput;
+mod twins;
 mod writer;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use d_engine_harness::processes::log_tails;
 use three_nodes::Result;
 use tokio::time::sleep;
@@ -14,6 +16,7 @@ use tokio::time::sleep;
 use crate::processes::{Processes, STEP_TIMEOUT, drain};
 use crate::report::{at_most, mib, stated};
 use meters::{Disk, Traffic};
+use throughput::Throughput;
 use writer::Writer;
 
 /// Checks and scrubs would read the whole state.
@@ -42,10 +45,29 @@ pub(crate) struct OwnState {
     /// MiB/s of the steady writes
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..))]
     rate_mib: u64,
+    /// Measures only this part
+    #[arg(long, value_enum)]
+    only: Option<Part>,
+    #[command(flatten)]
+    throughput: Throughput,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// Commands per second through `OnDisk`, compared with the same state machine by hand
+    Throughput,
+    /// The costs of the document store at each of --state-mib
+    Sizes,
 }
 
 impl OwnState {
     pub(crate) async fn measure(&self) -> Result<()> {
+        if self.only != Some(Part::Sizes) {
+            self.throughput.measure(&self.dir).await?;
+        }
+        if self.only == Some(Part::Throughput) {
+            return Ok(());
+        }
         let program = self.program.clone().unwrap_or(std::env::current_exe()?.with_file_name("rocksdb-cluster"));
         for &state_mib in &self.state_mib {
             let dir = tempfile::tempdir_in(&self.dir)?;

@@ -21,6 +21,10 @@ pub(crate) fn at_most(what: &str, value: f64, target: f64) -> Row {
     format!("{}  ≤ {target}{}", stated(what, value), if value <= target { "" } else { ", missed" })
 }
 
+pub(crate) fn at_least(what: &str, value: f64, target: f64) -> Row {
+    format!("{}  ≥ {target}{}", stated(what, value), if value >= target { "" } else { ", missed" })
+}
+
 /// Bytes in MiB.
 pub(crate) fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)

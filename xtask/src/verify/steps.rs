@@ -432,6 +432,7 @@ pub(super) const STEPS: &[Step] = &[
             "cluster-bench growth --dir=. --only=requests --keys=1000",
             "cluster-bench large --dir=. --data-mib=8 --seconds=0.2",
             "cluster-bench restart --dir=. --keys=2000 --engines=file,redb,sled",
+            "cluster-bench own-state --dir=. --only=throughput --clients=10 --seconds=0.2 --rounds=1",
         ]),
     ),
     step(
