@@ -229,6 +229,11 @@ impl Driver {
         self.raft.applied < self.raft.apply_sent
     }
 
+    /// The last index that the state machine has reported as applied.
+    pub fn applied_index(&self) -> u64 {
+        self.raft.applied
+    }
+
     /// The size of the entries that were appended in this run, and are not yet applied.
     pub fn unapplied_bytes(&self) -> usize {
         self.raft.log.unapplied().0

@@ -23,6 +23,8 @@ use crate::{Answer, AppendOutcome, AppendReply, Change, Mutant, NodeId, Rejectio
 pub(crate) struct Leader {
     pub(crate) peers: BTreeMap<NodeId, Progress>,
     pub(crate) heartbeat_at: Duration,
+    /// When to send the commit index to the followers that lack it, unless entries have carried it by then.
+    pub(crate) announce_at: Option<Duration>,
     /// Index of the no-op that opened this term.
     pub(crate) noop: u64,
     /// Newest confirmation round (§6.4).
@@ -57,6 +59,7 @@ impl Raft {
         self.role = RoleState::Leader(Box::new(Leader {
             peers,
             heartbeat_at: self.now + self.config.heartbeat_interval,
+            announce_at: None,
             noop: last + 1,
             round: 0,
             reads: LeaderReads::default(),

@@ -40,6 +40,8 @@ pub(crate) struct Progress {
     pub(crate) acked_round: u64,
     /// A message is due even if there are no entries, as a heartbeat or for a new confirmation round.
     pub(crate) must_send: bool,
+    /// The commit index that the follower can derive from the messages of this session.
+    pub(crate) commit_sent: u64,
     /// While a snapshot is in flight, the entries after this index are kept for its receiver.
     pub(crate) pinned: u64,
     /// The maximum number of entries in a message. It is lowered when a message does not fit in one read.
@@ -77,6 +79,7 @@ impl Progress {
             needs_lineage: true,
             acked_round: 0,
             must_send: true,
+            commit_sent: 0,
             pinned: 0,
             max_entries: u64::MAX,
             acknowledged_at: None,
@@ -90,6 +93,16 @@ impl Progress {
     /// Whether the follower has acknowledged a new entry within the last `time`.
     pub(crate) fn has_acknowledged_within(&self, time: Duration, now: Duration) -> bool {
         self.acknowledged_at.is_some_and(|at| now <= at + time)
+    }
+
+    /// Whether the follower was sent entries up to `commit`, but was not told that they are committed.
+    pub(crate) fn lacks_commit(&self, commit: u64) -> bool {
+        self.flow == Flow::Replicate && self.commit_sent < commit.min(self.next - 1)
+    }
+
+    /// Records a message that carries `commit`, and ends before `next`.
+    pub(crate) fn sent_commit(&mut self, commit: u64) {
+        self.commit_sent = commit.min(self.next - 1);
     }
 
     pub(crate) fn window_is_full(&self, max_messages: usize, max_bytes: usize) -> bool {
@@ -158,6 +171,7 @@ impl Progress {
         self.flow = Flow::Probe;
         self.session = session;
         self.needs_lineage = true;
+        self.commit_sent = 0;
         self.next = next.max(self.matched + 1);
         self.inflight.clear();
         self.inflight_bytes = 0;

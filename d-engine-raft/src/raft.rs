@@ -256,7 +256,10 @@ impl Raft {
         match &self.role {
             RoleState::Failed(_) => None,
             RoleState::Unformed(formation) => Some(formation.probe_at),
-            RoleState::Leader(leader) => leader.reads.rounds.due_at().into_iter().chain([leader.heartbeat_at]).min(),
+            RoleState::Leader(leader) => [leader.reads.rounds.due_at(), leader.announce_at, Some(leader.heartbeat_at)]
+                .into_iter()
+                .flatten()
+                .min(),
             RoleState::Follower | RoleState::PreCandidate(_) | RoleState::Candidate(_) => {
                 let election = (self.may_campaign() || self.leader.is_some()).then_some(self.election_at);
                 let ask = self.doubt.as_ref().map(|doubt| doubt.ask_at);

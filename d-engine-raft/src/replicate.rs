@@ -1,6 +1,7 @@
 //! Replication (§3.5): sends each follower the entries that fit in its window, or a heartbeat if one is due.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use d_engine_core::{LogId, MemberKind, Membership};
 
@@ -10,6 +11,10 @@ use crate::progress::{Flow, Progress};
 use crate::raft::{Raft, RoleState};
 use crate::{Action, Append, Body, Config, Message, NodeId, SnapshotTask};
 
+/// How long a commit waits for entries that carry it to the followers. Announcing it at once would cost a client that writes in a
+/// loop a fifth more CPU time.
+const ANNOUNCE_DELAY: Duration = Duration::from_millis(1);
+
 impl Raft {
     /// Sends one round of messages.
     pub(crate) fn replicate(&mut self) {
@@ -18,7 +23,7 @@ impl Raft {
         let lineage = if is_lineage_needed { self.lineage_announcement() } else { None };
         let header = self.message(Body::FormationProbe);
         let RoleState::Leader(leader) = &mut self.role else { return };
-        let Leader { peers, reads, round, lease, .. } = &mut **leader;
+        let Leader { peers, reads, round, lease, announce_at, .. } = &mut **leader;
         if reads.rounds.start(*round + 1, self.commit, self.now) {
             *round += 1;
             lease.sent(*round, self.now);
@@ -33,9 +38,13 @@ impl Raft {
             commit: self.commit,
             round: *round,
         };
+        let announces = announce_at.take_if(|at| *at <= self.now).is_some();
         for (to, progress) in peers.iter_mut().filter(|(to, progress)| !feed.is_unconfirmed_learner(**to, progress)) {
+            progress.must_send |= announces && progress.lacks_commit(self.commit);
             feed.serve(*to, progress, &mut self.actions);
         }
+        let is_unannounced = peers.values().any(|progress| progress.lacks_commit(self.commit));
+        *announce_at = is_unannounced.then(|| announce_at.unwrap_or(self.now + ANNOUNCE_DELAY));
         self.confirm_reads();
     }
 }
@@ -88,6 +97,7 @@ impl Feed<'_> {
             }
             let prev = self.log.id_at(progress.next - 1).unwrap_or(self.log.purged());
             actions.push_back(self.say(to, Body::Append(self.append(progress, prev))));
+            progress.sent_commit(self.commit);
         }
     }
 
@@ -104,6 +114,7 @@ impl Feed<'_> {
         let entries_term = self.log.term_at(last)?;
         let append = self.append(progress, prev);
         progress.sent(last, bytes.unwrap_or(cold_read_bytes));
+        progress.sent_commit(self.commit);
         progress.must_send = false;
         Some(Action::SendEntries { to, term: self.header.term, append, entries_term, last })
     }

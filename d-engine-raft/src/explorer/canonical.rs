@@ -88,6 +88,7 @@ impl Raft {
         match &mut self.role {
             RoleState::Leader(leader) => {
                 leader.heartbeat_at = NOW;
+                leader.announce_at = None;
                 leader.disk_lag = Default::default();
                 if let Some(transfer) = &mut leader.transfer {
                     transfer.forget_times(self.config.election_timeout_max);
@@ -97,6 +98,7 @@ impl Raft {
                 for progress in leader.peers.values_mut() {
                     (progress.contact, progress.has_answered) = (NOW, false);
                     progress.needs_lineage = false;
+                    progress.commit_sent = 0;
                     progress.forget_window();
                 }
             }

@@ -567,6 +567,8 @@ fn entries_behind_a_snapshot_that_is_being_sent_are_kept() {
         if let Some((session, at)) = sending.take() {
             actions.extend(node.give(Input::SnapshotSent { to: 3, session, installed: Some(at) }));
         }
+        // The announcement of the commit, and then a heartbeat.
+        actions.extend(node.time_out());
         actions.extend(node.time_out());
         let probe = actions.iter().rev().find_map(|action| match action {
             Action::Send { to: 3, message: Message { body: Body::Append(append), .. } } => Some(append.clone()),

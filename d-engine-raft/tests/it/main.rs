@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod announcements;
 mod common;
 mod directed;
 mod driver;

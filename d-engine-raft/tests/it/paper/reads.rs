@@ -296,6 +296,8 @@ fn lease_holder() -> Node {
     let config = Config { lease: true, clock_drift_ppm: 100_000, ..config() };
     let mut node = Node::start(config, disk, LogId::default());
     node.lead_and_commit();
+    // Lets the announcement of that commit pass.
+    node.wait(millis(1));
     node
 }
 

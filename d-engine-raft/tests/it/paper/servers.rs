@@ -145,6 +145,8 @@ fn a_leader_speaks_at_once_and_in_every_heartbeat_interval() {
     node.persist();
     node.accepts(2, 1);
     node.accepts(2, 2);
+    // The commit is announced before the first heartbeat.
+    node.wait(node.config.heartbeat_interval);
     for _ in 0..3 {
         node.accepts(3, 1);
         assert_eq!(node.raft.poll_timeout(), Some(node.now + node.config.heartbeat_interval));

@@ -224,7 +224,7 @@ fn a_follower_that_needs_a_damaged_entry_gets_a_snapshot() {
     node.input(Input::PurgeDamaged { last: before + 1, snapshot });
     assert_eq!(node.status().purged, snapshot);
     node.input(Input::Unreachable { to: 3 });
-    assert!(matches!(node.timeout().snapshots()[..], [SnapshotTask::Send { to: 3, .. }]));
+    assert!(matches!(node.wait(node.config.heartbeat_interval).snapshots()[..], [SnapshotTask::Send { to: 3, .. }]));
 }
 
 #[test]
