@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use d_engine::{ClientError, Committed};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::log_object::Builder;
 use crate::member::{Job, Member, SLOW, TICK};
@@ -18,6 +18,8 @@ use crate::{BackupError, blocking};
 /// A log object is uploaded at once when its entries reach a size between these two, which follows the speed of the link.
 const OBJECT_LEN_MIN: usize = 256 << 10;
 const OBJECT_LEN_MAX: usize = 8 << 20;
+/// How long entries accumulate once the uploader has caught up. Reading and compressing them one by one costs more than writing them.
+const GATHER: Duration = Duration::from_millis(50);
 /// How long the upload of a full object should take.
 const OBJECT_TIME: Duration = Duration::from_secs(4);
 pub(crate) const BLOCK_LEN: usize = 1 << 20;
@@ -166,6 +168,10 @@ impl Member<'_> {
                 Ok(entries) => {
                     let entries = entries?.ok_or(ClientError::ShuttingDown)?;
                     builder = blocking(move || builder.push(&entries).map(|()| builder)).await?;
+                    let is_caught_up = builder.last >= self.node.status().applied;
+                    if is_caught_up && builder.len < len_max && now < due {
+                        sleep_until(due.min(Instant::now() + GATHER)).await;
+                    }
                 }
                 Err(_) if is_empty && self.node.status().applied <= last => self.note(Job::Log, Ok(())),
                 Err(_) => {}

@@ -86,6 +86,8 @@ pub(crate) struct Consensus {
     jobs: Vec<ApplyJob>,
     /// Jobs that cannot wait have been added, and no thread was woken.
     has_committed: bool,
+    /// The highest index that a caller has begun to wait for in this turn.
+    awaited: u64,
     sends: Vec<(NodeId, Message)>,
     log_reads: Vec<JoinHandle<()>>,
     transfers: Transfers,
@@ -117,6 +119,7 @@ impl Consensus {
             writes: Vec::new(),
             jobs: Vec::new(),
             has_committed: false,
+            awaited: 0,
             sends: Vec::new(),
             log_reads: Vec::new(),
             transfers: Transfers::default(),
@@ -147,6 +150,7 @@ impl Consensus {
         self.handle_each(&mut events);
         self.events = events;
         let now = self.parts.clock.now();
+        self.ask_for_commit(now);
         if self.parts.core.poll_timeout().is_some_and(|at| at <= now) {
             self.status_age.note_timeout();
             self.parts.core.handle(now, Input::Timeout);
@@ -176,6 +180,16 @@ impl Consensus {
         self.parts.core.handle(now, event);
         if self.parts.first_mark.is_some() {
             self.mark_initial_state(now);
+        }
+    }
+
+    /// Asks the leader for a read index if a caller waits for an entry that is not known to be committed. The response carries the
+    /// commit index, sooner than the leader would announce it. The caller does not depend on it, and so needs no quorum.
+    fn ask_for_commit(&mut self, now: Duration) {
+        let awaited = std::mem::take(&mut self.awaited);
+        let core = &self.parts.core;
+        if awaited > 0 && core.leadership().1 == Role::Follower && awaited > core.read_point().0 {
+            self.handle(now, Input::Read { id: UNATTENDED, by_lease: false }.into());
         }
     }
 
@@ -215,6 +229,7 @@ impl Consensus {
             Event::Mark { data, reply } => Input::Mark { id: calls.order(Order::Mark(reply)), data: *data },
             Event::WaitApplied { index, reply } => {
                 self.jobs.push(ApplyJob::ReadAt { index, reply });
+                self.awaited = self.awaited.max(index);
                 return None;
             }
             Event::Snapshot { freshness, reply } => {
@@ -286,7 +301,7 @@ impl Consensus {
             proposals_until,
             reads: core.is_asking(),
             reads_until: core.next_read_round_at().map(|at| now + at.saturating_sub(clock)),
-            applied: !core.is_apply_full(),
+            applied: !core.is_apply_full() && self.parts.view.log.awaited().is_none(),
             next_turn: next_turn.map(|time| now + time),
         }
     }
@@ -301,7 +316,8 @@ impl Consensus {
         }
         let (commit, lease_until) = self.parts.core.read_point();
         self.parts.view.lease.publish(commit, lease_until);
-        if self.status_age.is_due(&self.parts.core) {
+        let is_awaited = self.parts.view.log.awaited().is_some_and(|index| index <= self.parts.core.applied_index());
+        if is_awaited || self.status_age.is_due(&self.parts.core) {
             self.publish();
             self.review_holds();
         }

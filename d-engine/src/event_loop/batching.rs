@@ -22,7 +22,7 @@ pub(crate) struct Hold {
     pub(crate) reads: bool,
     /// When the next round may start even if the current one is still in flight.
     pub(crate) reads_until: Option<Instant>,
-    /// Reports of applied entries wait, because there are no more entries to pass to the state machine.
+    /// Reports of applied entries wait, because there are no more entries to pass to the state machine, and no stream waits for them.
     pub(crate) applied: bool,
     /// When to run a turn even if no event has arrived.
     pub(crate) next_turn: Option<Instant>,

@@ -456,9 +456,14 @@ impl EventLoop {
             lock(&self.queue).is_urgent
         };
         if self.body.run(runner.turns_max(), |body| self.turn(body), has_more) {
-            lock(&self.queue).is_called = true;
-            self.wake.notify_one();
+            self.request_turn();
         }
+    }
+
+    /// Makes the loop thread run a turn.
+    pub(crate) fn request_turn(&self) {
+        lock(&self.queue).is_called = true;
+        self.wake.notify_one();
     }
 
     /// Runs one turn. A panic fails the node but does not unwind the thread, which may belong to a caller. Returns

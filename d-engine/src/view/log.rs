@@ -1,6 +1,7 @@
 //! Read access to the log for other threads while the node runs.
 
 use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLock, Weak};
 
 use d_engine_core::sync::{read_lock, write_lock};
@@ -11,11 +12,15 @@ use tokio::sync::watch;
 
 use crate::util::threads::task_error;
 
+const NOT_AWAITED: u64 = u64::MAX;
+
 /// Read access to the log that does not keep the data directory open after a shutdown.
 pub(crate) struct SharedLog {
     store: Arc<Store>,
     /// `None` once the node has failed or shut down.
     applied: watch::Sender<Option<AppliedRange>>,
+    /// The lowest index that a stream waits for, or [`NOT_AWAITED`].
+    awaited: AtomicU64,
     /// Held while damaged entries are being purged.
     pub(crate) purging: tokio::sync::Mutex<()>,
 }
@@ -43,7 +48,12 @@ struct Store(RwLock<Option<(Weak<dyn LogStore>, Handle)>>);
 impl SharedLog {
     pub(super) fn new(status: &Status) -> Self {
         let applied = watch::Sender::new(Some(AppliedRange::of(status)));
-        Self { store: Arc::default(), applied, purging: tokio::sync::Mutex::default() }
+        Self {
+            store: Arc::default(),
+            applied,
+            awaited: AtomicU64::new(NOT_AWAITED),
+            purging: tokio::sync::Mutex::default(),
+        }
     }
 
     pub(crate) fn open(&self, log: &Arc<dyn LogStore>, runtime: Handle) {
@@ -52,7 +62,20 @@ impl SharedLog {
 
     pub(super) fn note_status(&self, status: &Status) {
         let now = (status.role != Role::Failed).then(|| AppliedRange::of(status));
-        self.applied.send_if_modified(|shown| shown.is_some() && std::mem::replace(shown, now) != now);
+        let reached = |awaited| (awaited <= status.applied).then_some(NOT_AWAITED);
+        // Streams that wait for a later entry must wake up too, to say so again.
+        let is_reached = self.awaited.fetch_update(Ordering::SeqCst, Ordering::SeqCst, reached).is_ok();
+        self.applied.send_if_modified(|shown| shown.is_some() && (std::mem::replace(shown, now) != now || is_reached));
+    }
+
+    /// Asks for the status to be published as soon as `index` is applied. If this returns true, the event loop must run a turn.
+    pub(crate) fn await_index(&self, index: u64) -> bool {
+        index < self.awaited.fetch_min(index, Ordering::SeqCst)
+    }
+
+    /// The lowest index that a stream waits for.
+    pub(crate) fn awaited(&self) -> Option<u64> {
+        Some(self.awaited.load(Ordering::SeqCst)).filter(|index| *index != NOT_AWAITED)
     }
 
     /// Tracks the applied entries. The value is `None` once the node has failed or shut down.

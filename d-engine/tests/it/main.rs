@@ -27,6 +27,7 @@ mod dead_ends;
 mod existing_data;
 mod external_stores;
 mod failing_storage;
+mod fresh_followers;
 mod fresh_snapshots;
 mod full_disks;
 mod history_layout;

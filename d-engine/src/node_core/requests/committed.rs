@@ -34,8 +34,8 @@ pub struct Committed {
 impl Committed {
     /// Waits until this node has applied the next entry, and returns it with the applied entries after it, up to `max_bytes`.
     ///
-    /// The batch has at least one entry, regardless of its size. A stream that has caught up checks for entries every 50 ms. Returns
-    /// `None` once the node has shut down or [failed](crate::Node::failed).
+    /// The batch has at least one entry, regardless of its size. Returns `None` once the node has shut down or
+    /// [failed](crate::Node::failed). Each call reads the log, so pause between calls if larger batches matter more than latency.
     ///
     /// # Errors
     /// Returns [`Error::Compacted`] if the next entry was purged. To skip the gap, release the entries before `first`. Other errors
@@ -50,9 +50,17 @@ impl Committed {
         loop {
             let wanted = self.next.max(view.holds.first_index(self.hold));
             let start = |range: &AppliedRange| if wanted == 0 { range.first.max(oldest) } else { wanted };
-            let ready = applied.wait_for(|range| range.is_none_or(|range| start(&range) <= range.last));
-            let Some(range) = ready.await.ok().and_then(|range| *range) else { return Ok(None) };
+            let Some(range) = *applied.borrow_and_update() else { return Ok(None) };
             let first = start(&range);
+            if first > range.last {
+                if view.log.await_index(first) {
+                    self.node.events.request_turn();
+                }
+                if applied.changed().await.is_err() {
+                    return Ok(None);
+                }
+                continue;
+            }
             if first < range.first {
                 return Err(Error::Compacted { first: range.first });
             }

@@ -45,7 +45,7 @@ impl NodeCore {
         self.check_readable()
     }
 
-    /// Waits until this node has applied `index`, without asking other nodes.
+    /// Waits until this node has applied `index`. It needs no quorum if the entry is known to be committed.
     pub(crate) async fn wait_applied(&self, index: u64) -> Result<()> {
         self.check_readable()?;
         if self.applied() >= index {

@@ -1,0 +1,59 @@
+//! Callers on a follower see a commit without waiting for a heartbeat or for the next status.
+//!
+//! Each test repeats its step so often that such waits would add up to more than the hang guard.
+
+use d_engine::testing::Cluster;
+use d_engine::{KvCommand, LogId, Node, Watch, Watched};
+use tokio::time::timeout;
+
+use crate::support::{WITHIN, alone_in_memory, eventually, stable_leader};
+
+const HEARTBEAT_MS: u64 = 500;
+
+async fn write(node: &Node) -> LogId {
+    eventually(|| node.propose(KvCommand::Put { key: "key".into(), value: "value".into() }.encode())).await.at
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waits_watches_and_streams_on_a_follower_need_no_heartbeat() {
+    let builder = Cluster::builder(3).configure(|config| stable_leader(config).heartbeat_interval_ms(HEARTBEAT_MS));
+    let cluster = builder.start().await.unwrap();
+    let leader = cluster.wait_for_leader().await.unwrap();
+    let follower = cluster.nodes().into_iter().find(|node| node.id() != leader.id()).unwrap();
+    let repeats = 5 * WITHIN.as_millis() as u64 / HEARTBEAT_MS / 4;
+    let steps = async {
+        for _ in 0..repeats {
+            let at = write(&leader).await;
+            eventually(|| follower.wait_applied(at)).await;
+        }
+        let mut watcher = eventually(|| follower.watch(Watch::key("key"))).await;
+        for _ in 0..repeats {
+            let written = eventually(|| leader.put("key", "value")).await.revision;
+            while !matches!(watcher.next().await.unwrap(), Watched::Changes { revision, .. } if revision >= written) {}
+        }
+        let mut stream = follower.committed(0).unwrap();
+        for _ in 0..repeats {
+            let at = write(&leader).await;
+            while stream.next(1 << 20).await.unwrap().unwrap().last().unwrap().index < at.index {}
+        }
+    };
+    timeout(WITHIN, steps).await.expect("the follower waits for heartbeats");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn streams_at_different_indexes_do_not_wait_for_the_next_status() {
+    let node = alone_in_memory().await;
+    let steps = async {
+        for _ in 0..1500 {
+            let last = write(&node).await.index;
+            let next_of = |index| {
+                let mut stream = node.committed(index).unwrap();
+                async move { stream.next(1).await.unwrap().unwrap()[0].index }
+            };
+            let writes = async { [write(&node).await, write(&node).await] };
+            let (first, second, _) = tokio::join!(next_of(last + 1), next_of(last + 2), writes);
+            assert_eq!([first, second], [last + 1, last + 2]);
+        }
+    };
+    timeout(WITHIN, steps).await.expect("the streams wait for the status");
+}
