@@ -108,9 +108,13 @@ impl Applier {
     }
 
     fn attempt_and_wait(&mut self, chunk: &mut Chunk, commands: Vec<Entry>) -> Result<Vec<ApplyResult>, Error> {
+        let count = commands.len();
+        let since = Instant::now();
         match self.attempt(chunk, commands)? {
             Attempt::Done(results) => Ok(results),
-            Attempt::Waits(commands) => self.runtime.block_on(commands),
+            Attempt::Waits(commands) => {
+                self.runtime.block_on(commands).inspect(|_| self.pace.took(count, since.elapsed()))
+            }
         }
     }
 

@@ -81,8 +81,9 @@ impl ApplyJob {
     }
 }
 
-/// Merges queued commits, so that a store reads all their keys at once. Callers that were queued between them are registered first.
-pub(super) fn merge_commits(jobs: &mut Vec<ApplyJob>) {
+/// Merges queued commits into ones of up to `entries_max` entries, which share a transaction and read their keys at once. Callers that
+/// were queued between them are registered first.
+pub(super) fn merge_commits(jobs: &mut Vec<ApplyJob>, entries_max: usize) {
     // The place of the latest commit, and its size.
     let mut open: Option<(usize, usize)> = None;
     for place in 0..jobs.len() {
@@ -95,6 +96,7 @@ pub(super) fn merge_commits(jobs: &mut Vec<ApplyJob>) {
                     && bytes + open_bytes <= MERGED_BYTES_MAX
                     && let ApplyJob::Apply { first: open_first, last, entries: merged } = &mut earlier[open]
                     && *last + 1 == *first
+                    && merged.len() + entries.len() <= entries_max
                 {
                     merged.append(entries);
                     std::mem::swap(merged, entries);
@@ -163,7 +165,7 @@ mod tests {
         let mut jobs = vec![commit(1, 1), commit(2, 1), commit(3, 1), commit(4, MERGED_BYTES_MAX), commit(5, 1)];
         jobs.extend([ApplyJob::Fail { why: String::new() }, commit(6, 1)]);
         jobs.extend([ApplyJob::Apply { first: 7, last: 8, entries: Vec::new() }, commit(9, 1), commit(10, 1)]);
-        merge_commits(&mut jobs);
+        merge_commits(&mut jobs, usize::MAX);
         let ranges = jobs.iter().map(|job| match job {
             ApplyJob::Apply { first, last, entries } => {
                 assert!(*first == 7 || entries.iter().map(|entry| entry.index).eq(*first..=*last));
@@ -172,5 +174,12 @@ mod tests {
             _ => 0..=0,
         });
         assert_eq!(Vec::from_iter(ranges), [1..=3, 4..=4, 5..=5, 0..=0, 6..=6, 7..=8, 9..=10]);
+    }
+
+    #[test]
+    fn commits_are_merged_up_to_a_number_of_entries() {
+        let mut jobs = Vec::from_iter((1..=7).map(|index| commit(index, 1)));
+        merge_commits(&mut jobs, 3);
+        assert_eq!(Vec::from_iter(jobs.iter().map(ApplyJob::few_entries)), [Some(3), Some(3), Some(1)]);
     }
 }

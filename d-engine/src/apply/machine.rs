@@ -147,6 +147,11 @@ pub(crate) fn is_data_on_disk(machine: &dyn StateMachine) -> bool {
     machine.key_value_counts().is_some_and(|counts| counts.memory_bytes.is_none())
 }
 
+/// Whether applying may wait for a disk. A custom state machine is assumed to, unless it promises never to wait.
+pub(crate) fn may_wait_for_disk(machine: &dyn StateMachine) -> bool {
+    machine.key_value_counts().map_or_else(|| !machine.never_waits(), |counts| counts.memory_bytes.is_none())
+}
+
 /// Whether the state machine keeps its data on disk, in the key-value store or in a database of its own.
 pub(crate) fn needs_wide_margins(machine: &dyn StateMachine) -> bool {
     is_data_on_disk(machine) || machine.has_durable_state() && machine.key_value_counts().is_none()

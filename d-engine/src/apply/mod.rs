@@ -95,7 +95,7 @@ pub(crate) struct Applier {
     clock: Ticks,
     /// Whether threads other than the apply thread may apply entries.
     may_apply_elsewhere: bool,
-    /// Only a store on disk gains from that. A custom state machine may be slow, and would show progress less often.
+    /// A state machine that may wait for a disk gains from that, because each call costs it a transaction.
     merges_commits: bool,
     pace: Pace,
     unfinished: Option<Unfinished>,
@@ -119,7 +119,7 @@ impl Applier {
         let has_others = runtime.runtime_flavor() != RuntimeFlavor::CurrentThread;
         Self {
             may_apply_elsewhere: has_others && machine.never_waits(),
-            merges_commits: machine::is_data_on_disk(&*machine),
+            merges_commits: machine::may_wait_for_disk(&*machine),
             machine,
             log,
             runtime,
@@ -170,7 +170,7 @@ impl Applier {
         let mut jobs = self.finish(events);
         queue.take_more(&mut jobs);
         if self.merges_commits {
-            merge_commits(&mut jobs);
+            merge_commits(&mut jobs, self.pace.merged_entries_max());
         }
         for job in jobs.drain(..) {
             let is_work = job.is_work();

@@ -1,10 +1,12 @@
-//! Estimates the cost of applying entries, to decide whether a thread other than the apply thread may do it.
+//! Estimates the cost of applying entries, to decide whether a thread other than the apply thread may do it, and how many to merge.
 
 use std::time::Duration;
 
 /// The maximum time that another thread may spend applying, which is about the cost of waking the apply thread. With a
 /// limit four times as high, puts from 100 callers were 7% slower.
 const COST_MAX: Duration = Duration::from_micros(25);
+/// The maximum time that merged commits should take. A slow state machine must still show progress, or its node counts as stalled.
+const MERGED_TIME_MAX: Duration = Duration::from_millis(250);
 /// The assumed cost of an entry until one has been measured.
 const UNKNOWN: Duration = Duration::from_millis(10);
 
@@ -14,11 +16,13 @@ pub(crate) struct Pace {
     cost_max: Duration,
     /// An `apply` call has returned `Pending` before, so a later one could wait for a long time.
     has_waited: bool,
+    /// The time per entry of the latest chunk, including any waiting.
+    latest: Duration,
 }
 
 impl Pace {
     pub(crate) fn new() -> Self {
-        Self { entry: UNKNOWN, cost_max: COST_MAX, has_waited: false }
+        Self { entry: UNKNOWN, cost_max: COST_MAX, has_waited: false, latest: UNKNOWN }
     }
 
     /// For tests, whose state machine must count as quick in an unoptimised build too.
@@ -31,7 +35,13 @@ impl Pace {
     pub(crate) fn took(&mut self, entries: usize, time: Duration) {
         if let Some(entry) = time.checked_div(u32::try_from(entries).unwrap_or(u32::MAX)) {
             self.entry = entry.max(self.entry * 7 / 8);
+            self.latest = entry;
         }
+    }
+
+    /// How many entries may be merged into one chunk.
+    pub(crate) fn merged_entries_max(&self) -> usize {
+        usize::try_from(MERGED_TIME_MAX.as_nanos() / self.latest.as_nanos().max(1)).unwrap_or(usize::MAX)
     }
 
     pub(crate) fn waited(&mut self) {
@@ -67,6 +77,19 @@ mod tests {
         assert!(!pace.is_quick(6));
         pace.took(100, QUICK * 200);
         assert!(pace.is_quick(2) && !pace.is_quick(3), "ten microseconds each");
+    }
+
+    #[test]
+    fn a_fixed_cost_per_chunk_leads_to_more_merging_and_a_cost_per_entry_does_not() {
+        let merged = |fixed_ms: u64, entry_ms: u64| {
+            let (mut pace, mut entries) = (Pace::new(), 1);
+            for _ in 0..10 {
+                pace.took(entries, Duration::from_millis(fixed_ms + entry_ms * entries as u64));
+                entries = pace.merged_entries_max().clamp(1, 1000);
+            }
+            entries
+        };
+        assert_eq!([merged(50, 0), merged(0, 50), merged(0, 1000)], [1000, 5, 1]);
     }
 
     #[test]
