@@ -42,6 +42,7 @@ pub(crate) const HEADER_LEN: usize = 72;
 pub(crate) const RECORD_LEN: usize = 20;
 /// The longest batch in bytes; offsets in a segment fit into 32 bits with room to spare.
 pub(crate) const LENGTH_MAX: u64 = 1 << 30;
+const LONG_ENTRY_LEN: u64 = 16 << 10;
 
 pub(crate) const MAGIC: [u8; 4] = *b"dBat";
 const KIND_ENTRY: u8 = 0;
@@ -106,6 +107,32 @@ impl Change {
     /// lies.
     pub(crate) fn encode(&self, seed: &Seed, place: Place, packer: Option<&mut Packer>, out: &mut Vec<u8>) -> Body {
         begin(out, self.encoded_len());
+        self.push_table(out);
+        let packed = packer.and_then(|packer| packer.pack(&self.entries, self.data_len(), seed, out));
+        if packed.is_none() {
+            for entry in &self.entries {
+                out.extend_from_slice(entry.encoded());
+            }
+        }
+        complete(out, seed, place, self.records(), self.first_index(), packed);
+        Body { offset: place.position + self.data_start(), packed }
+    }
+
+    /// Whether the entries are so long that it pays to write them from where they are, instead of copying them into one buffer.
+    pub(crate) fn has_long_entries(&self) -> bool {
+        !self.entries.is_empty() && self.data_len() >= LONG_ENTRY_LEN * self.entries.len() as u64
+    }
+
+    /// Like [`encode`](Change::encode) without compression, but `out` gets only the header and the table. The entries and the padding
+    /// must follow.
+    pub(crate) fn encode_head(&self, seed: &Seed, place: Place, out: &mut Vec<u8>) -> Body {
+        begin(out, self.data_start());
+        self.push_table(out);
+        put_header(out, self.data_start() + self.data_len(), seed, place, self.records(), self.first_index(), None);
+        Body { offset: place.position + self.data_start(), packed: None }
+    }
+
+    fn push_table(&self, out: &mut Vec<u8>) {
         if let Some(from) = self.truncate_from {
             push_record(out, 0, 0, KIND_TRUNCATE_FROM, 0, from);
         }
@@ -113,15 +140,10 @@ impl Change {
             let bytes = entry.encoded();
             push_record(out, bytes.len() as u32, own_checksum(bytes), KIND_ENTRY, entry.kind.to_byte(), entry.term);
         }
-        let packed = packer.and_then(|packer| packer.pack(&self.entries, self.data_len(), seed, out));
-        if packed.is_none() {
-            for entry in &self.entries {
-                out.extend_from_slice(entry.encoded());
-            }
-        }
-        let first_index = self.entries.first().map_or(0, |entry| entry.index);
-        complete(out, seed, place, self.records(), first_index, packed);
-        Body { offset: place.position + self.data_start(), packed }
+    }
+
+    fn first_index(&self) -> u64 {
+        self.entries.first().map_or(0, |entry| entry.index)
     }
 }
 
@@ -146,9 +168,22 @@ fn begin(out: &mut Vec<u8>, length: u64) {
 
 /// Pads a batch whose table and data are there, and writes its header.
 fn complete(out: &mut Vec<u8>, seed: &Seed, place: Place, records: usize, first_index: u64, packed: Option<Packed>) {
-    let table_sum = seed.checksum(&out[HEADER_LEN..HEADER_LEN + RECORD_LEN * records]);
     let length = out.len() as u64;
     out.resize(out.len().next_multiple_of(8), 0);
+    put_header(out, length, seed, place, records, first_index, packed);
+}
+
+/// Writes the header before a table. `length` excludes the padding.
+fn put_header(
+    out: &mut [u8],
+    length: u64,
+    seed: &Seed,
+    place: Place,
+    records: usize,
+    first_index: u64,
+    packed: Option<Packed>,
+) {
+    let table_sum = seed.checksum(&out[HEADER_LEN..HEADER_LEN + RECORD_LEN * records]);
     out[..4].copy_from_slice(&MAGIC);
     out[8..12].copy_from_slice(&table_sum.to_le_bytes());
     out[12..14].copy_from_slice(&if packed.is_some() { FLAG_LZ4 } else { 0 }.to_le_bytes());

@@ -19,6 +19,7 @@ pub(crate) mod tail;
 pub(crate) mod verify;
 pub(crate) mod wal;
 
+use std::io::IoSlice;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -29,7 +30,7 @@ use d_engine_core::{Entry, Error, LogId, LogStore, LogSummary, Result, Scrubber,
 
 use crate::format::batch::{self, Change, Place};
 use crate::format::pack::{BUFFER_BYTES_MAX, Packer};
-use crate::format::segment::page_up;
+use crate::format::segment::{PAGE, page_up};
 use crate::log::active::Active;
 use crate::log::background::Background;
 use crate::log::files::LogFiles;
@@ -39,6 +40,8 @@ use crate::log::recover::Opened;
 use crate::log::verify::{LogCheck, SegmentFile};
 use crate::vfs::{VfsLock, write_whole};
 use crate::{Compression, FileStorageOptions};
+
+static ZEROS: [u8; PAGE as usize] = [0; PAGE as usize];
 
 /// The Raft log of one data directory.
 ///
@@ -139,11 +142,23 @@ impl FileLogStore {
         let position = writer.next_start(length);
         let Writer { active, buffer, packer, .. } = writer;
         let place = Place { position, previous_end: active.end, synced: self.files.synced() };
-        let body = change.encode(&active.seed, place, packer.as_mut(), buffer);
         // Pad with zeros to the end of the page, so that the kernel need not read the page before writing it.
-        let end = position + buffer.len() as u64;
-        buffer.resize((page_up(end).min(active.length) - position) as usize, 0);
-        if let Err((written, error)) = write_whole(active.file.as_ref(), buffer, position) {
+        let padded_len = |end: u64| (page_up(end).min(active.length) - position) as usize;
+        let file = active.file.as_ref();
+        let (body, end, written) = if packer.is_none() && change.has_long_entries() {
+            let body = change.encode_head(&active.seed, place, buffer);
+            let mut parts = vec![IoSlice::new(buffer)];
+            parts.extend(change.entries.iter().map(|entry| IoSlice::new(entry.encoded())));
+            let padding = padded_len(position + length) - parts.iter().map(|part| part.len()).sum::<usize>();
+            parts.push(IoSlice::new(&ZEROS[..padding]));
+            (body, position + length, write_whole(file, &mut parts, position))
+        } else {
+            let body = change.encode(&active.seed, place, packer.as_mut(), buffer);
+            let end = position + buffer.len() as u64;
+            buffer.resize(padded_len(end), 0);
+            (body, end, write_whole(file, &mut [IoSlice::new(buffer)], position))
+        };
+        if let Err((written, error)) = written {
             let path = self.files.wal.segment_path(active.sequence);
             let error = Error::refused(format!("writing {} at offset {position}", path.display()), error);
             // A partly written batch is a torn tail, as after a crash: the next batch overwrites it, or starts on a new

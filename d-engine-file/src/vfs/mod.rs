@@ -10,7 +10,7 @@ mod read_only;
 pub mod sim;
 
 use std::fmt::Debug;
-use std::io;
+use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -35,6 +35,11 @@ pub trait VfsFile: Debug + Send + Sync {
     /// Writes the beginning of `data`, as much as the system takes at once; after an error nothing of it.
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<usize> {
         self.write_all_at(data, offset).map(|()| data.len())
+    }
+
+    /// Like [`VfsFile::write_at`], for data in several parts.
+    fn write_vectored_at(&self, parts: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
+        self.write_at(&Vec::from_iter(parts.iter().map(|part| &**part)).concat(), offset)
     }
 
     /// Makes the file `len` bytes long where it is shorter, with space on the disk for what it gains, which reads as zeros.
@@ -87,13 +92,25 @@ pub(crate) fn fill_with_zeros(file: &(impl VfsFile + ?Sized), from: u64, to: u64
     Ok(())
 }
 
-/// Writes all of `data`; an error comes with how many bytes were written before it.
-pub(crate) fn write_whole(file: &dyn VfsFile, data: &[u8], offset: u64) -> Result<(), (usize, io::Error)> {
+/// Writes all `parts`; an error comes with how many bytes were written before it.
+pub(crate) fn write_whole(
+    file: &dyn VfsFile,
+    mut parts: &mut [IoSlice<'_>],
+    offset: u64,
+) -> Result<(), (usize, io::Error)> {
     let mut written = 0;
-    while written < data.len() {
-        match file.write_at(&data[written..], offset + written as u64) {
+    while !parts.is_empty() {
+        let at = offset + written as u64;
+        let result = match &*parts {
+            [only] => file.write_at(only, at),
+            several => file.write_vectored_at(several, at),
+        };
+        match result {
             Ok(0) => return Err((written, io::ErrorKind::WriteZero.into())),
-            Ok(more) => written += more,
+            Ok(more) => {
+                written += more;
+                IoSlice::advance_slices(&mut parts, more);
+            }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err((written, error)),
         }

@@ -101,6 +101,11 @@ impl VfsFile for OsFile {
         self.file.write_at(data, offset)
     }
 
+    #[cfg(target_os = "linux")]
+    fn write_vectored_at(&self, parts: &[io::IoSlice<'_>], offset: u64) -> io::Result<usize> {
+        Ok(rustix::io::pwritev(&self.file, parts, offset)?)
+    }
+
     #[cfg(any(target_os = "linux", target_os = "android"))]
     fn allocate(&self, len: u64) -> io::Result<()> {
         let from = self.len()?;

@@ -28,6 +28,22 @@ fn a_batch_that_does_not_continue_the_log_changes_nothing() {
 }
 
 #[test]
+fn batches_of_long_entries_of_any_length_survive_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = open(dir.path());
+    // These lengths end a batch just before, at and just after the end of a page.
+    let mut all: Vec<Entry> = (1..=40).map(|i| long_entry(i, 1, (20 << 10) - 140 + i as usize)).collect();
+    all.iter().for_each(|entry| now(log.persist_entries(vec![entry.clone()])).unwrap());
+    all.splice(39.., [long_entry(40, 2, 1 << 20), long_entry(41, 2, 0), long_entry(42, 2, 33_333)]);
+    now(log.replace_from(40, all[39..].to_vec())).unwrap();
+    all.push(entry(43, 2));
+    now(log.persist_entries(vec![entry(43, 2)])).unwrap();
+    log.verify().unwrap();
+    drop(log);
+    assert!(content(&open(dir.path())).1 == all);
+}
+
+#[test]
 fn reads_answer_for_every_index_from_memory_and_from_disk() {
     for cache in [0, 1 << 10, 1 << 30] {
         let dir = tempfile::tempdir().unwrap();
