@@ -293,13 +293,20 @@ impl Peers {
 
     /// The address at which a peer is connected now.
     pub fn reached_at(&self, node: u64) -> Option<String> {
-        lock(&self.shared.links).get(&node)?.reached().map(|(address, _)| address)
+        self.with_reached(node, |address, _| address.to_owned())
     }
 
     /// Like [`reached_at`](Peers::reached_at), with the resolved address. The other addresses of a host name may lead to other nodes.
     #[doc(hidden)]
     pub fn reached(&self, node: u64) -> Option<(String, std::net::SocketAddr)> {
-        lock(&self.shared.links).get(&node)?.reached().and_then(|(address, socket)| Some((address, socket?)))
+        self.with_reached(node, |address, socket| Some((address.to_owned(), socket?))).flatten()
+    }
+
+    /// Like [`reached`](Peers::reached), but lends the address to `f`, which must not call these peers.
+    #[doc(hidden)]
+    pub fn with_reached<T>(&self, node: u64, f: impl FnOnce(&str, Option<std::net::SocketAddr>) -> T) -> Option<T> {
+        let link = lock(&self.shared.links).get(&node).cloned()?;
+        link.with_reached(f)
     }
 
     /// Sends messages, those to each peer in their order; never waits. Messages for which the socket has no room are

@@ -9,7 +9,7 @@
 use std::io;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{BufMut as _, Bytes};
 use prost::Message as _;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
@@ -111,9 +111,10 @@ async fn read_frame(
         return Err(ReadError::Malformed(format!("the frame length of {len} bytes exceeds the maximum of {len_max}")));
     }
     // One allocation for all entries of a frame, which are slices of it.
-    let mut bytes = vec![0; len];
-    let (mut filled, mut reported) = (0, None);
-    while filled < len {
+    let mut bytes = Vec::with_capacity(len);
+    let mut reported = None;
+    while bytes.len() < len {
+        let filled = bytes.len();
         if filled > 0 {
             let (at, since) = *reported.get_or_insert_with(|| (0, Instant::now()));
             if filled - at >= PROGRESS_LEN && since.elapsed() >= PROGRESS_INTERVAL {
@@ -121,13 +122,19 @@ async fn read_frame(
                 on_progress();
             }
         }
-        match from.read(&mut bytes[filled..]).await? {
-            0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
-            read => filled += read,
-        }
+        read_more(from, &mut bytes, len).await?;
     }
     let frame = v1::PeerFrame::decode(Bytes::from(bytes)).map_err(|error| ReadError::Malformed(error.to_string()))?;
     Ok(frame.frame)
+}
+
+/// Reads at least one more byte of a frame of `len` bytes into `bytes`, without zeroing the space first.
+pub(super) async fn read_more(from: &mut (impl AsyncRead + Unpin), bytes: &mut Vec<u8>, len: usize) -> io::Result<()> {
+    let missing = len - bytes.len();
+    match from.read_buf(&mut bytes.limit(missing)).await? {
+        0 => Err(io::ErrorKind::UnexpectedEof.into()),
+        _ => Ok(()),
+    }
 }
 
 /// Reads frames through a buffer.

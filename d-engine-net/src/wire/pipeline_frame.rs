@@ -13,6 +13,8 @@ use std::io;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
+use super::frame::read_more;
+
 /// The last byte is the version. No connection of a peer, of TLS or of HTTP begins with the first.
 pub(crate) const PREAMBLE: [u8; 8] = *b"\xddENGINE\x01";
 
@@ -64,8 +66,10 @@ pub(crate) async fn read_frame(from: &mut (impl AsyncRead + Unpin), len_max: usi
             format!("a frame of {len} bytes exceeds the maximum of {len_max}"),
         ));
     }
-    let mut bytes = vec![0; len];
-    from.read_exact(&mut bytes).await?;
+    let mut bytes = Vec::with_capacity(len);
+    while bytes.len() < len {
+        read_more(from, &mut bytes, len).await?;
+    }
     Ok((kind, bytes.into()))
 }
 

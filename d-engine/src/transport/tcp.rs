@@ -93,7 +93,22 @@ impl Tcp {
     /// Forwarded requests name no cluster, so they go only to an address at which the handshake has verified the leader. Another
     /// cluster may have taken over the address in the membership, and would execute them.
     fn verified(&self, leader: NodeId) -> Option<Connection> {
-        self.connection_to(leader).filter(|it| self.peers.reached_at(leader).is_some_and(|at| at == it.address()))
+        self.peers.with_reached(leader, |address, socket| self.cached_connection(leader, address, socket))
+    }
+
+    /// The connection to `node` at `address`. If that is a host name, it dials only `socket`.
+    fn cached_connection(&self, node: NodeId, address: &str, socket: Option<SocketAddr>) -> Connection {
+        let socket = socket.filter(|_| address.parse::<SocketAddr>().is_err());
+        let mut leaders = lock(&self.leaders);
+        match leaders.get(&node) {
+            Some((connection, at)) if connection.address() == address && *at == socket => connection.clone(),
+            _ => {
+                let connection = self.connector.connection(address);
+                let connection = socket.map(|socket| connection.only_at(socket)).unwrap_or(connection);
+                leaders.insert(node, (connection.clone(), socket));
+                connection
+            }
+        }
     }
 
     async fn status_on(&self, connection: &Connection) -> Result<NodeStatus, String> {
@@ -197,23 +212,7 @@ impl Transport for Tcp {
 
     /// The connection for calls to the leader; `None` if its address is not known.
     fn connection_to(&self, leader: NodeId) -> Option<Connection> {
-        let (address, socket) = match self.peers.reached(leader) {
-            Some((address, socket)) => {
-                let is_name = address.parse::<SocketAddr>().is_err();
-                (address, is_name.then_some(socket))
-            }
-            None => (self.peers.reached_at(leader).or_else(|| self.view.address_of(leader))?, None),
-        };
-        let mut leaders = lock(&self.leaders);
-        match leaders.get(&leader) {
-            Some((connection, at)) if connection.address() == address && *at == socket => Some(connection.clone()),
-            _ => {
-                let connection = self.connector.connection(&address);
-                let connection = socket.map(|socket| connection.only_at(socket)).unwrap_or(connection);
-                leaders.insert(leader, (connection.clone(), socket));
-                Some(connection)
-            }
-        }
+        self.verified(leader).or_else(|| Some(self.cached_connection(leader, &self.view.address_of(leader)?, None)))
     }
 
     async fn propose(&self, leader: NodeId, command: Bytes, deadline: Instant) -> Result<Attempt<Reply>> {

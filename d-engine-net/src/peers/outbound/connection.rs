@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::frames::Frames;
 use super::queue::Queue;
 use super::socket::{self, Reader};
 use super::{Link, Reached, Wanted};
@@ -23,7 +24,7 @@ use crate::wire::convert::{hello_from_wire, hello_to_wire};
 use crate::wire::dial::{self, Dialling};
 use crate::wire::frame::{PREAMBLE, ReadError, SILENCE_MAX, prepare, put_frame, read_greeting, read_preamble};
 use crate::wire::v1::peer_frame::Frame;
-use crate::wire::{FRAME_LEN_TARGET, Hello, v1};
+use crate::wire::{Hello, v1};
 
 /// Time for the peer's answer to a Hello.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -252,27 +253,24 @@ pub(super) struct Writer {
     incarnation: u128,
     /// The response to the peer's latest ping, until it is written.
     pong: Option<v1::Pong>,
-    /// The frame that is being written.
-    frame: Vec<u8>,
-    /// Bytes of it that are written.
-    written: usize,
+    frames: Frames,
     traffic: Arc<PeerTraffic>,
 }
 
 impl Writer {
     fn new(socket: &Arc<socket::Writer>, link: &Link, hello: watch::Receiver<Hello>, incarnation: u128) -> Self {
         let (socket, traffic) = (Arc::clone(socket), Arc::clone(&link.traffic));
-        Self { socket, to: link.to, hello, incarnation, pong: None, frame: Vec::new(), written: 0, traffic }
+        Self { socket, to: link.to, hello, incarnation, pong: None, frames: Frames::default(), traffic }
     }
 
     /// Writes the queue as far as the socket has room; never waits.
     pub(super) fn write(&mut self, queue: &Mutex<Queue>) -> Progress {
         for _ in 0..FRAMES_MAX {
-            while self.written < self.frame.len() {
-                match self.socket.try_write(&self.frame[self.written..]) {
+            while let Some(bytes) = self.frames.unwritten() {
+                match self.socket.try_write(bytes) {
                     Ok(0) => return Progress::Broken,
                     Ok(written) => {
-                        self.written += written;
+                        self.frames.advance(written);
                         self.traffic.sent.add(written as u64);
                     }
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Progress::Blocked,
@@ -293,23 +291,21 @@ impl Writer {
 
     /// Encodes the next messages, with a Hello before them if it has changed. `false`: there is nothing to write.
     fn next_frame(&mut self, queue: &Mutex<Queue>) -> bool {
-        self.frame.clear();
-        self.frame.shrink_to(2 * FRAME_LEN_TARGET);
-        self.written = 0;
+        self.frames.clear();
         if let Some(pong) = self.pong.take() {
-            put_frame(&mut self.frame, Frame::Pong(pong));
+            self.frames.put(Frame::Pong(pong));
         }
         // Taken before the look at the Hello: a message that was sent after a change of the Hello never precedes it.
         let messages = lock(queue).take(self.incarnation);
         if self.hello.has_changed().unwrap_or(false) {
             let hello = self.hello.borrow_and_update();
             self.incarnation = hello.incarnation;
-            put_frame(&mut self.frame, Frame::Hello(hello_to_wire(&hello, self.to)));
+            self.frames.put(Frame::Hello(hello_to_wire(&hello, self.to)));
         }
         if !messages.is_empty() {
-            put_frame(&mut self.frame, Frame::Messages(v1::MessageBatch { messages }));
+            self.frames.put_messages(messages);
         }
-        !self.frame.is_empty()
+        self.frames.unwritten().is_some()
     }
 }
 

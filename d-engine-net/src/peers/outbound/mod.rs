@@ -1,6 +1,7 @@
 //! The link to one peer: a queue of messages, and a connection that is opened again whenever it breaks.
 
 mod connection;
+mod frames;
 mod outbox;
 mod queue;
 mod socket;
@@ -158,14 +159,12 @@ impl Link {
         });
     }
 
-    /// The address at which the peer is connected, as given and as resolved, if it has the wanted data directory.
-    pub(crate) fn reached(&self) -> Option<(String, Option<SocketAddr>)> {
-        let reached = lock(&self.reached).clone()?;
-        self.wanted
-            .borrow()
-            .as_ref()
-            .is_some_and(|wanted| wanted.is(reached.incarnation))
-            .then_some((reached.address, reached.at))
+    /// Calls `f` with the address at which the peer is connected, as given and as resolved, if it has the wanted data directory.
+    pub(crate) fn with_reached<T>(&self, f: impl FnOnce(&str, Option<SocketAddr>) -> T) -> Option<T> {
+        let reached = lock(&self.reached);
+        let reached = reached.as_ref()?;
+        let is_wanted = self.wanted.borrow().as_ref().is_some_and(|wanted| wanted.is(reached.incarnation));
+        is_wanted.then(|| f(&reached.address, reached.at))
     }
 
     pub(crate) fn close(&self) {
