@@ -276,8 +276,9 @@ impl<S: OnDiskState> StateMachine for OnDisk<S> {
 
     fn len(&self) -> usize {
         let count =
-            self.read(S::count).inspect_err(|error| tracing::warn!(%error, "cannot count the database's items"));
-        count.map_or(0, |count| count as usize)
+            || self.read(S::count).inspect_err(|error| tracing::warn!(%error, "cannot count the database's items"));
+        // This method cannot return an error, and one failed read must not make the database look empty.
+        count().or_else(|_| count()).map_or(0, |count| count as usize)
     }
 
     fn has_durable_state(&self) -> bool {
