@@ -16,8 +16,10 @@ use rusqlite::{Connection, Transaction, TransactionBehavior};
 
 use crate::{FILE, connect, lock, translate};
 
-/// The length of the WAL at which a checkpoint begins: 16 MiB.
-const CHECKPOINT_PAGES: i64 = 4096;
+/// The length of the WAL at which a checkpoint begins: 64 MiB. The pause costs three fsyncs whatever the length, so it must be rare.
+const CHECKPOINT_PAGES: i64 = 16_384;
+/// A view that is this far behind is not a query that will end in a moment, so writes are not paused for it.
+const OLD_VIEW_PAGES: i64 = 1024;
 /// What is left after this many passes, or once a pass has found few new pages, is copied while writes are paused.
 const PASSES_MAX: usize = 4;
 const FEW_PAGES: i64 = 64;
@@ -25,7 +27,8 @@ const FEW_PAGES: i64 = 64;
 const QUERY_WAIT: Duration = Duration::from_millis(10);
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// The writing side of a database. The WAL stays near [`CHECKPOINT_PAGES`], but grows for as long as an old view is open.
+/// The writing side of a database. Its WAL holds [`CHECKPOINT_PAGES`] plus what is written during one checkpoint, but grows for as long
+/// as an old view is open.
 pub(crate) struct Wal {
     shared: Arc<Shared>,
     /// Dropping the sender ends the thread.
@@ -47,7 +50,7 @@ impl Wal {
     pub(crate) fn open(dir: &Path, sql: &str) -> Result<Self> {
         let path = dir.join(FILE);
         let settings = "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA wal_autocheckpoint = 0;
-                        PRAGMA journal_size_limit = 67108864";
+                        PRAGMA journal_size_limit = 134217728";
         let writer = connect(&path, &format!("{settings}; {sql}"))?;
         let checkpointer = connect(&path, settings)?;
         checkpointer.busy_timeout(QUERY_WAIT).map_err(translate)?;
@@ -128,7 +131,7 @@ impl Shared {
             let wal = run(checkpointer, "PASSIVE")?;
             // SQLite leaves this to the pass that reaches the end, for which writes wait.
             self.database_file.sync_data()?;
-            if wal.pages - wal.copied > CHECKPOINT_PAGES / 4 {
+            if wal.pages - wal.copied > OLD_VIEW_PAGES {
                 return Ok(false);
             }
             if wal.copied - std::mem::replace(&mut copied, wal.copied) < FEW_PAGES {

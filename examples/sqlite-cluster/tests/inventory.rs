@@ -131,7 +131,7 @@ fn the_wal_stays_bounded_under_steady_writes_and_queries() {
         writer.join().unwrap()
     });
     println!("the longest WAL had {} MiB", longest >> 20);
-    assert!(longest < 256 << 20, "{longest} bytes");
+    assert!(longest < 384 << 20, "{longest} bytes");
 }
 
 #[test]
@@ -142,10 +142,10 @@ fn an_old_view_stops_neither_writes_nor_flushes_and_the_wal_shrinks_after_it() {
     rewrite(&inventory, 7);
     let view = inventory.view().unwrap();
     let before = <Inventory>::view_record(&view, b"row").unwrap();
-    (0..1_000).for_each(|round| rewrite(&inventory, round));
+    (0..2_000).for_each(|round| rewrite(&inventory, round));
     inventory.flush().unwrap();
     let longest = wal_len();
-    assert!(longest > 64 << 20, "{longest} bytes");
+    assert!(longest > 128 << 20, "{longest} bytes");
     assert_eq!(<Inventory>::view_record(&view, b"row").unwrap(), before);
 
     drop(view);
