@@ -280,6 +280,9 @@ fn chaos(program: &str, arguments: &[String]) -> Result<(), Failed> {
     if arguments.iter().any(|argument| argument == "--documents") {
         build.args(["-p", "rocksdb-cluster"]).envs(libclang::environment());
     }
+    if arguments.iter().any(|argument| argument == "--inventory") {
+        build.args(["-p", "sqlite-cluster"]);
+    }
     run("cargo build", build.stdin(Stdio::null()))?;
     let because = |error: std::io::Error| Failed::Because(format!("could not start {program}: {error}"));
     // Cargo puts both programs into this one's directory.

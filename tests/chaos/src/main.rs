@@ -215,6 +215,8 @@ impl Arguments {
             "chaos-bank"
         } else if self.large.documents {
             "rocksdb-cluster"
+        } else if self.large.inventory {
+            "sqlite-cluster"
         } else {
             "d-engine"
         };

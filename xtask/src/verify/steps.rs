@@ -671,6 +671,21 @@ pub(super) const STEPS: &[Step] = &[
             "chaos --json --large --seed={1+1r} --documents",
         ]),
     ),
+    step(
+        Soak,
+        "inventory-build",
+        "the SQLite example and the chaos test build",
+        Cargo("build --locked -p unify-features -p sqlite-cluster -p d-engine-chaos --lib --bins --examples"),
+    ),
+    Step {
+        needs: &["inventory-build"],
+        ..step(
+            Soak,
+            "chaos-large-inventory",
+            "four times as much data as memory, in the SQLite example",
+            Programs(&["chaos --json --large --seed={1+1r} --inventory"]),
+        )
+    },
     on_rocksdb(
         Soak,
         "accidents-engines",

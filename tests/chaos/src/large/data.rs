@@ -3,7 +3,7 @@
 //! Writes use a session and wait for their outcome, so each key has exactly one correct value. A value is a slice of fixed noise, so
 //! it does not compress, and costs nothing to generate and one `memcmp` to check.
 
-mod as_documents;
+mod in_examples;
 
 use std::sync::LazyLock;
 
@@ -157,8 +157,8 @@ impl Table {
     }
 
     async fn send(&self, requests: &Requests, rows: &[usize]) -> Result<(), String> {
-        if requests.machine == Machine::Documents {
-            return self.send_documents(requests, rows).await;
+        if requests.machine != Machine::KeyValue {
+            return self.send_to_example(requests, rows).await;
         }
         let client = &requests.client;
         if let [row] = *rows {
@@ -195,8 +195,8 @@ impl Table {
 
     /// Checks one value with a linearizable read.
     pub(super) async fn check_row(&self, requests: &Requests, row: usize) -> Result<(), String> {
-        if requests.machine == Machine::Documents {
-            return self.check_document(requests, row, ReadMode::Linearizable).await;
+        if requests.machine != Machine::KeyValue {
+            return self.check_row_of_example(requests, row, ReadMode::Linearizable).await;
         }
         let found = requests.send(|| requests.client.get(self.key(row))).await?;
         self.compare_value(row, found.value.as_deref())
@@ -204,8 +204,8 @@ impl Table {
 
     /// Checks every key and value with local reads, so the node must have caught up.
     pub(super) async fn check(&self, requests: &Requests, scan: Scan) -> Result<(), String> {
-        if requests.machine == Machine::Documents {
-            return self.check_documents(requests).await;
+        if requests.machine != Machine::KeyValue {
+            return self.check_example(requests).await;
         }
         let client = &requests.client;
         let mut range = Range::prefix(self.name).local();

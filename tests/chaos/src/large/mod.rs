@@ -5,6 +5,7 @@
 
 mod data;
 mod documents;
+mod inventory;
 mod phases;
 mod progress;
 mod site;
@@ -21,7 +22,7 @@ use progress::Machine;
 use site::{Setup, Site};
 
 const ENGINE: &str = "redb";
-/// The limit for redb and the document store is below the manual's bound, because the time of a run grows with it. With 96 MiB,
+/// The limit for redb and the examples is below the manual's bound, because the time of a run grows with it. With 96 MiB,
 /// ordinary writes abort a node on redb.
 const LOW_MEMORY_MIB: u64 = 128;
 /// The manual's bound for the cache of these nodes. RocksDB's write buffers and the second database of a sled copy do not shrink
@@ -46,6 +47,9 @@ pub(crate) struct Large {
     /// Runs --large or --life on the document store of examples/rocksdb-cluster, a state machine with its own database
     #[arg(long, requires = "any_machine", conflicts_with_all = ["history", "engine", "mixed_with"])]
     pub(crate) documents: bool,
+    /// Runs --large on the inventory of examples/sqlite-cluster, a state machine on SQLite
+    #[arg(long, requires = "large", conflicts_with_all = ["history", "engine", "documents"])]
+    pub(crate) inventory: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -60,8 +64,22 @@ impl Large {
         let phases: Vec<String> = self.phases.iter().map(name).collect();
         let phases = if phases.is_empty() { String::new() } else { format!(" --phases {}", phases.join(",")) };
         let history = self.history.map(|history| format!(" --history {}", name(&history))).unwrap_or_default();
-        let documents = if self.documents { " --documents" } else { "" };
-        format!("--large{documents}{phases}{history}")
+        let machine = match self.machine() {
+            Machine::KeyValue => "",
+            Machine::Documents => " --documents",
+            Machine::Inventory => " --inventory",
+        };
+        format!("--large{machine}{phases}{history}")
+    }
+
+    fn machine(&self) -> Machine {
+        if self.documents {
+            Machine::Documents
+        } else if self.inventory {
+            Machine::Inventory
+        } else {
+            Machine::KeyValue
+        }
     }
 
     pub(crate) async fn run(
@@ -72,22 +90,20 @@ impl Large {
         directory: &Path,
         report: &mut Report,
     ) -> Result<(), String> {
-        let machine = if self.documents { Machine::Documents } else { Machine::KeyValue };
+        let machine = self.machine();
+        let is_example = machine != Machine::KeyValue;
         if let Some(phase) = self.phases.iter().find(|phase| !Phase::all_for(machine).contains(phase)) {
-            return Err(format!("the phase {} requires the key-value store; omit it or --documents", name(phase)));
+            return Err(format!("the phase {} requires the key-value store; omit it", name(phase)));
         }
         if let Some(engine @ ("file" | "mem")) = engine {
             return Err(format!(
                 "the {engine} engine keeps its data in memory; use redb, rocksdb or sled with --large"
             ));
         }
-        // The document store uses the engine only for its log.
-        let engine = engine.unwrap_or(if self.documents { "file" } else { ENGINE });
-        let memory_mib = memory_mib.unwrap_or(if self.documents || engine.starts_with("redb") {
-            LOW_MEMORY_MIB
-        } else {
-            MEMORY_MIB
-        });
+        // The examples use the engine only for their log.
+        let engine = engine.unwrap_or(if is_example { "file" } else { ENGINE });
+        let memory_mib =
+            memory_mib.unwrap_or(if is_example || engine.starts_with("redb") { LOW_MEMORY_MIB } else { MEMORY_MIB });
         if !(64..=2048).contains(&memory_mib) {
             return Err("--large requires a --memory-mib from 64 to 2048".to_owned());
         }
@@ -95,7 +111,7 @@ impl Large {
         report.keys = data.keys();
         report.count("memory limit in MiB", memory_mib);
         report.count("live data in MiB", data.bytes_max(false) >> 20);
-        let only = if self.documents { Some(History::Off) } else { self.history };
+        let only = if is_example { Some(History::Off) } else { self.history };
         for history in only.map_or(vec![History::Off, History::On], |history| vec![history]) {
             let data_bytes = data.bytes_max(history == History::On);
             let setup =

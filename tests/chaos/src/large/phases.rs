@@ -15,6 +15,7 @@ use tokio::process::Child;
 use tokio::time::sleep;
 
 use super::data::{Change, Data, LEASE, Scan, Table};
+use super::inventory;
 use super::progress::{Machine, Requests, TICK};
 use super::site::{CACHE_SETTING, Site, settled_disk_bytes};
 use crate::network::Id;
@@ -57,8 +58,8 @@ impl Phase {
     pub(super) fn all_for(machine: Machine) -> &'static [Self] {
         match machine {
             Machine::KeyValue => Self::value_variants(),
-            // It has no ranges, transactions or leases.
-            Machine::Documents => {
+            // They have no ranges, transactions or leases.
+            Machine::Documents | Machine::Inventory => {
                 &[Self::Grow, Self::Overwrite, Self::Backup, Self::Replace, Self::Install, Self::Replay]
             }
         }
@@ -86,6 +87,13 @@ impl Trial {
 
     /// Runs a phase while another client reads and writes, and checks the data.
     pub(super) async fn run(&mut self, phase: Phase, is_last: bool) -> Result<(), String> {
+        if phase == Phase::Grow && self.requests.machine == Machine::Inventory {
+            let add = async {
+                inventory::add_locations(&self.requests).await;
+                Ok(())
+            };
+            self.site.wait("adding a column", add).await?;
+        }
         // This client's progress must not hide a phase that hangs.
         let requests = Requests::new(&self.site.cluster.nodes.addresses(), self.requests.machine, Rc::default())?;
         let is_done = Cell::new(false);
@@ -164,7 +172,7 @@ impl Trial {
     /// A node that falls back to ordinary snapshots would pass every phase without testing local ones.
     async fn check_snapshot_kind(&mut self, node: Id) -> Result<(), String> {
         let nodes = &self.site.cluster.nodes;
-        if !nodes.sets_checkpoints() && self.requests.machine != Machine::Documents {
+        if !nodes.sets_checkpoints() && self.requests.machine == Machine::KeyValue {
             return Ok(());
         }
         let data = nodes.processes.data(node);

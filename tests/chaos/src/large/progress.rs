@@ -31,6 +31,8 @@ pub(super) enum Machine {
     KeyValue,
     /// The document store of `examples/rocksdb-cluster`.
     Documents,
+    /// The inventory of `examples/sqlite-cluster`.
+    Inventory,
 }
 
 #[derive(Default)]
@@ -59,7 +61,7 @@ impl Requests {
                     return Ok(response);
                 }
                 Err(error @ ClientError::Rejected { .. }) => return Err(error.to_string()),
-                // The document store recognises a retry itself.
+                // The examples recognise a retry themselves.
                 Err(error @ ClientError::Unknown) if self.machine == Machine::KeyValue => return Err(error.to_string()),
                 Err(error) => self.progress.error.replace(Some(error)),
             };

@@ -12,8 +12,8 @@ use d_engine_net::{CheckVerdict, NodeStatus};
 use tokio::process::Child;
 use tokio::time::{sleep, timeout};
 
-use super::documents;
 use super::progress::{Machine, Requests, TICK, WorkClock};
+use super::{documents, inventory};
 use crate::faults::Cluster;
 use crate::network::{Id, Network};
 use crate::nodes::{Nodes, with_memory_limit};
@@ -137,12 +137,15 @@ impl Site {
         Requests::new(&[address.to_owned()], self.setup.machine, Rc::clone(&self.requests.progress))
     }
 
-    /// Commits a write, and returns its index and revision. The document store has no revisions.
+    /// Commits a write, and returns its index and revision. The examples have no revisions.
     pub(super) async fn until_written(&mut self) -> Result<(u64, u64), String> {
         let requests = self.requests.clone();
         if self.setup.machine == Machine::Documents {
             let reply = self.wait("waiting for a write", documents::write(&requests, "written", 1, None)).await?;
             return Ok((reply.at.index, 0));
+        }
+        if self.setup.machine == Machine::Inventory {
+            return Ok((self.wait("waiting for a write", inventory::touch(&requests)).await?.at.index, 0));
         }
         let put = self.wait("waiting for a write", requests.send(|| requests.client.put("written", ""))).await?;
         Ok((put.index, put.revision))
