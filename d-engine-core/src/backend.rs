@@ -211,8 +211,7 @@ impl BackendOptions {
     /// # Errors
     /// Returns `Invalid` if the value is not a `T`. The message omits the parser's error, which may quote a secret.
     pub fn parse<T: FromStr>(&self, name: &str) -> Result<Option<T>> {
-        let invalid =
-            |_| Error::invalid(format!("storage.options.{name} is not a valid {}", std::any::type_name::<T>()));
+        let invalid = |_| Error::invalid(format!("storage.options.{name} {}", expectation(std::any::type_name::<T>())));
         self.get(name).map(|value| value.parse().map_err(invalid)).transpose()
     }
 
@@ -264,5 +263,44 @@ struct OwnOptions(BTreeMap<String, String>);
 impl fmt::Debug for OwnOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.0.keys()).finish()
+    }
+}
+
+/// Says what a value of this Rust type looks like.
+fn expectation(type_name: &str) -> String {
+    let name = type_name.trim_end_matches('>').rsplit([':', '<']).next().unwrap_or_default();
+    let least = u8::from(type_name.contains("NonZero"));
+    let form = match name {
+        "bool" => "true or false".to_owned(),
+        "u8" => format!("an integer from {least} to {}", u8::MAX),
+        "u16" => format!("an integer from {least} to {}", u16::MAX),
+        "u32" => format!("an integer from {least} to {}", u32::MAX),
+        "u64" | "u128" | "usize" => format!("an integer, {least} or more"),
+        "i8" | "i16" | "i32" | "i64" | "i128" | "isize" => "an integer within its range".to_owned(),
+        "f32" | "f64" => "a number".to_owned(),
+        "IpAddr" | "Ipv4Addr" | "Ipv6Addr" => "an IP address".to_owned(),
+        "SocketAddr" => "an IP address and a port".to_owned(),
+        "Url" => "a URL".to_owned(),
+        _ => return "has an invalid value".to_owned(),
+    };
+    format!("must be {form}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invalid_option_is_explained_without_a_rust_type() {
+        let options = BackendOptions::default().with("a", "xy");
+        let errors = [
+            options.parse::<std::num::NonZeroU32>("a").map(drop),
+            options.parse::<bool>("a").map(drop),
+            options.parse::<char>("a").map(drop),
+        ];
+        let ends = ["must be an integer from 1 to 4294967295", "must be true or false", "has an invalid value"];
+        for (error, end) in errors.into_iter().zip(ends) {
+            assert!(matches!(&error, Err(Error::Invalid { why }) if why.ends_with(end)), "{error:?}");
+        }
     }
 }

@@ -107,7 +107,7 @@ fn missing_unknown_and_invalid_options_are_refused_by_name() {
         ),
         (&[], "storage.options.password is required"),
         (&[("password", "hunter22")], "<storage.options.password> was rejected"),
-        (&[("password", SECRET), ("pool", SECRET)], "storage.options.pool is not a valid u8"),
+        (&[("password", SECRET), ("pool", SECRET)], "storage.options.pool must be an integer from 0 to 255"),
     ] {
         let error = open(options).unwrap_err();
         assert!(error.contains(expected) && !error.contains(SECRET), "{error}");
@@ -127,7 +127,7 @@ async fn the_check_refuses_the_same_options_as_the_start() {
     for (options, expected) in [
         (&[][..], "storage.options.password is required"),
         (&[("password", "sesame!91")], "is malformed"),
-        (&[("password", SECRET), ("pool", "256")], "storage.options.pool is not a valid u8"),
+        (&[("password", SECRET), ("pool", "256")], "storage.options.pool must be an integer from 0 to 255"),
     ] {
         for error in [builder(options).check().await.remove(0), builder(options).start().await.unwrap_err()] {
             let error = format!("{error} {error:?}");
