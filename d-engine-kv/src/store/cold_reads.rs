@@ -1,7 +1,7 @@
 //! Overlaps the reads of a chunk while they come from a local disk.
 //!
 //! Threads only add CPU time if the data is cached, and a store on a server needs one request for all keys. A slow read does not tell
-//! those cases from a disk, so the evidence is the kernel's count of the bytes that a thread has read from a device. Only Linux has one.
+//! those cases from a disk, so the evidence is the kernel's count of the blocks that a thread has read from a device. Only Linux has one.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -136,9 +136,24 @@ fn read(store: &dyn KvStore, keys: &[Bytes], has_used_device: fn() -> bool) -> (
 /// Whether this thread has read from a device since it last asked.
 fn has_used_device() -> bool {
     thread_local!(static SEEN: Cell<u64> = const { Cell::new(0) });
-    let Ok(counters) = std::fs::read_to_string("/proc/thread-self/io") else { return false };
-    let bytes = counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse::<u64>().ok());
-    bytes.is_some_and(|bytes| SEEN.replace(bytes) < bytes)
+    blocks_read().is_some_and(|blocks| SEEN.replace(blocks) < blocks)
+}
+
+/// `/proc/thread-self/io` has the same count, but a process cannot read it once it has changed its user.
+#[cfg(target_os = "linux")]
+#[allow(unsafe_code, reason = "neither the standard library nor rustix has getrusage")]
+fn blocks_read() -> Option<u64> {
+    // SAFETY: `rusage` consists of integers, and the call writes only to it.
+    let (result, usage) = unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        (libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage), usage)
+    };
+    u64::try_from(usage.ru_inblock).ok().filter(|_| result == 0)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn blocks_read() -> Option<u64> {
+    None
 }
 
 #[cfg(test)]
@@ -215,5 +230,17 @@ mod tests {
         assert!(matches!(read("error"), Err(Error::Corrupt { .. })));
         assert!(catch_unwind(AssertUnwindSafe(|| read("panic"))).is_err());
         assert_eq!(calls(&reads, 2), 2);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    #[allow(unsafe_code, reason = "libc's setuid would change the user of every test")]
+    fn a_thread_that_has_changed_its_user_still_sees_its_reads() {
+        let has_count = || {
+            // SAFETY: the call takes no pointers. It fails unless the test runs as root.
+            unsafe { libc::syscall(libc::SYS_setuid, 65_534) };
+            blocks_read().is_some()
+        };
+        assert!(std::thread::spawn(has_count).join().unwrap());
     }
 }
