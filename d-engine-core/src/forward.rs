@@ -115,6 +115,9 @@ macro_rules! forward_kv_properties {
         fn is_bloated(&self) -> bool {
             self.$field.is_bloated()
         }
+        fn reclaim_limit(&self, free_bytes: u64) -> Option<u64> {
+            self.$field.reclaim_limit(free_bytes)
+        }
         fn copies_short_values(&self) -> bool {
             self.$field.copies_short_values()
         }

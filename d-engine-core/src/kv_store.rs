@@ -108,7 +108,7 @@ impl WriteBatch {
 /// | Where the data is | Methods to consider |
 /// |---|---|
 /// | Anywhere | [`with_view`](Self::with_view), [`store_limits`](Self::store_limits), [`store_metrics`](Self::store_metrics) |
-/// | On disk | [`scan_within`](Self::scan_within), [`scrub`](Self::scrub), [`reclaim_space`](Self::reclaim_space), [`is_bloated`](Self::is_bloated), [`is_congested`](Self::is_congested), [`checkpoints`](Self::checkpoints) |
+/// | On disk | [`scan_within`](Self::scan_within), [`scrub`](Self::scrub), [`reclaim_space`](Self::reclaim_space), [`reclaim_limit`](Self::reclaim_limit), [`is_bloated`](Self::is_bloated), [`is_congested`](Self::is_congested), [`checkpoints`](Self::checkpoints) |
 /// | On a server | [`get_many`](Self::get_many), [`delete_range`](Self::delete_range), [`scan_within`](Self::scan_within) |
 /// | In memory | [`memory_bytes`](Self::memory_bytes), [`never_waits`](Self::never_waits), [`is_volatile`](Self::is_volatile), [`copies_short_values`](Self::copies_short_values), [`replace_all_in_place`](Self::replace_all_in_place), [`replace_all_unflushed`](Self::replace_all_unflushed) |
 ///
@@ -248,11 +248,11 @@ pub trait KvStore: Send + Sync + 'static {
 
     /// Returns the disk space of deleted and overwritten pairs to the file system. The default does nothing.
     ///
-    /// The node calls this on one background thread, concurrently with all other methods: after a start, after large deletions, and
-    /// if the store [is bloated](Self::is_bloated).
+    /// The node calls this on one background thread, concurrently with all other methods: after a start, after large deletions, when
+    /// the disk runs low, after any deletion while it is short of space, and if the store [is bloated](Self::is_bloated).
     ///
-    /// `live_bytes` estimates the current keys and values, plus 64 bytes per pair. Return immediately unless the store occupies much
-    /// more than that, and return `Ok` early once `is_cancelled` returns true.
+    /// `live_bytes` estimates the current keys and values, plus 64 bytes per pair. Do no expensive work unless the store occupies
+    /// much more than that, and return `Ok` early once `is_cancelled` returns true.
     ///
     /// The contents must not change, even after a crash, and writes may wait only briefly. Law: `reclaiming_space_changes_nothing`.
     ///
@@ -260,6 +260,14 @@ pub trait KvStore: Send + Sync + 'static {
     /// Without room to finish, return [`Error::NoSpace`] before starting. The node retries after any error.
     fn reclaim_space(&self, _live_bytes: u64, _is_cancelled: &dyn Fn() -> bool) -> Result<(), Error> {
         Ok(())
+    }
+
+    /// Returns the largest `live_bytes` with which [`reclaim_space`](Self::reclaim_space) frees anything, if `free_bytes` are free on
+    /// the store's volume. The default, `None`, means that any deletion frees its space.
+    ///
+    /// During a shortage, the node tells the operator how much to delete. It calls this about once a second, on a thread that may block.
+    fn reclaim_limit(&self, _free_bytes: u64) -> Option<u64> {
+        None
     }
 
     /// Returns whether the store's files have grown without its data, for example during a long view. The node then calls

@@ -206,6 +206,12 @@ impl KvStateMachine {
         self.writer.limit_saved_history(bytes);
     }
 
+    /// Returns the store's [`KvStore::reclaim_limit`].
+    #[doc(hidden)]
+    pub fn reclaim_limit(&self, free_bytes: u64) -> Option<u64> {
+        self.shared.store.reclaim_limit(free_bytes)
+    }
+
     /// Drops the events of large revisions that every watcher has received. This is the part of `release_space` that writes nothing.
     #[doc(hidden)]
     pub fn release_large_events(&self) {

@@ -279,6 +279,12 @@ impl KvStore for RocksKvStore {
         self.flush()
     }
 
+    fn reclaim_limit(&self, free_bytes: u64) -> Option<u64> {
+        let generation = self.current();
+        let room_bytes = free_bytes.saturating_sub(self.kept_free(generation.db()).ok()?);
+        reclaim::limit(generation.db(), &self.failures, room_bytes)
+    }
+
     /// Verifies the manifest and the table files, bypassing RocksDB's block cache.
     fn scrub(&self, scrubber: &mut dyn Scrubber) -> Result<(), Error> {
         let mut from = Some(Vec::new());

@@ -20,6 +20,12 @@ pub(crate) fn is_worthwhile(db: &DB, failures: &Failures, live_bytes: u64) -> Re
     Ok(total_bytes(&list_files(db, failures)?) > live_bytes.saturating_mul(2).saturating_add(WASTE_BYTES_MIN))
 }
 
+/// The most live data with which a compaction is worthwhile, and fits in `room_bytes`.
+pub(crate) fn limit(db: &DB, failures: &Failures, room_bytes: u64) -> Option<u64> {
+    let worthwhile = total_bytes(&list_files(db, failures).ok()?).saturating_sub(WASTE_BYTES_MIN) / 2;
+    Some(if room_bytes < OUTPUT_BYTES_MAX { worthwhile.min(room_bytes) } else { worthwhile })
+}
+
 /// Returns `NoSpace` unless there is room to rewrite `bytes`, one range at a time.
 pub(crate) fn check_fits(check_room: &dyn Fn(&str, u64) -> Result<()>, bytes: u64) -> Result<()> {
     check_room(DOING, bytes.min(OUTPUT_BYTES_MAX))

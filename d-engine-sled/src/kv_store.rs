@@ -243,4 +243,9 @@ impl KvStore for SledKvStore {
         drop(abandoned);
         self.remove_unused(old.inspect_err(|_| drop(self.remove_unused(None)))?)
     }
+
+    fn reclaim_limit(&self, free_bytes: u64) -> Option<u64> {
+        let worthwhile = self.current().database.disk_bytes().ok()?.saturating_sub(WASTE_BYTES_MIN) / 4;
+        Some(worthwhile.min(Database::reclaimable_with(free_bytes)))
+    }
 }

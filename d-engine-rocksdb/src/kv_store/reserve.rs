@@ -67,8 +67,12 @@ impl RocksKvStore {
 
     /// Returns `NoSpace` unless a compaction may write `bytes`.
     pub(super) fn admit_reclaim(&self, db: &DB, doing: &str, bytes: u64) -> Result<()> {
-        let kept_free = self.property(db, CUR_SIZE_ALL_MEM_TABLES)? + FLUSH_MARGIN;
-        self.directory.check_need(doing, Need::Reclaim { bytes, kept_free })
+        self.directory.check_need(doing, Need::Reclaim { bytes, kept_free: self.kept_free(db)? })
+    }
+
+    /// The space that a compaction leaves for the next flush.
+    pub(super) fn kept_free(&self, db: &DB) -> Result<u64> {
+        Ok(self.property(db, CUR_SIZE_ALL_MEM_TABLES)? + FLUSH_MARGIN)
     }
 
     pub(super) fn property(&self, db: &DB, name: &PropName) -> Result<u64> {

@@ -44,6 +44,11 @@ impl Database {
         need.check("rewriting the key-value store", Volume::around(&self.file), self.open.path())
     }
 
+    /// The most live data for which [`admit_reclaim`](Self::admit_reclaim) succeeds with `free_bytes` of free space.
+    pub(crate) fn reclaimable_with(free_bytes: u64) -> u64 {
+        free_bytes.saturating_sub(RESERVE_BYTES) / WRITE_FACTOR
+    }
+
     /// Flushes, and makes sled delete the files of large pages that were replaced or removed.
     pub(crate) fn flush_and_reclaim(&self) -> Result<()> {
         self.flush()?;

@@ -133,6 +133,7 @@ spy! { KvStore on MemKvStore {
     never_waits() -> bool;
     is_congested() -> bool;
     is_bloated() -> bool;
+    reclaim_limit(free_bytes: u64) -> Option<u64>;
     copies_short_values() -> bool;
     get_many(keys: &[Bytes]) -> Result<Vec<Option<Bytes>>>;
     store_metrics() -> Vec<StoreMetric>;

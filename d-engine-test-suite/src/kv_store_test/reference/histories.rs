@@ -87,6 +87,7 @@ impl Model for Histories<'_> {
                     // Either result is valid, but asking must change nothing.
                     store.0.is_congested();
                     store.0.is_bloated();
+                    store.0.reclaim_limit(0);
                     crate::model::metrics::check(&store.0.store_metrics())?;
                     calls.push("reclaim_space(0)".into());
                     WHY.ok("reclaim_space(0)", store.0.reclaim_space(0, &|| false))?;
