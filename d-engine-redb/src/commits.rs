@@ -216,6 +216,14 @@ impl Writer<'_> {
         Ok(())
     }
 
+    /// Like [`advance`](Self::advance) for a tree with the same contents as the current one. The recent writes stay on top of it.
+    pub(crate) fn rebase(&mut self, tree: Result<Tree>) -> Result<()> {
+        assert!(self.state.running.is_none(), "the writes of a commit in progress would be lost");
+        let tree = tree.inspect_err(|error| self.state.failure = Some(error.to_string()))?;
+        self.publish(Layers { recent: Arc::clone(&self.commits.current().recent), ..Layers::on(tree) });
+        Ok(())
+    }
+
     /// The keys that have been written since this was set. It becomes `None` if they are too many.
     pub(crate) fn changed(&mut self) -> &mut Option<Changed> {
         &mut self.state.changed

@@ -10,16 +10,17 @@ use d_engine_core::directory::{FileLock, OpenDirectory, create_durably, parent_o
 use d_engine_core::platform::FileExt as _;
 #[cfg(windows)]
 use d_engine_core::platform::open_file;
-use d_engine_core::space::{Need, Volume};
+use d_engine_core::space::{Margins, Need, Volume};
 use d_engine_core::{Error, Result};
 
+use crate::holes;
 use crate::writeback::Pauses;
 
 const STORE: &str = "store";
 const REPLACEMENT: &str = "store.new";
 
 /// The space that a commit leaves free for other writers, so that they do not fill the disk during the commit.
-const RESERVE_BYTES: u64 = 32 << 20;
+pub(crate) const RESERVE_BYTES: u64 = 32 << 20;
 
 /// A locked directory.
 #[derive(Debug)]
@@ -149,6 +150,28 @@ impl Directory {
     /// Whether a copy of `bytes` would leave the node's margins untouched.
     pub(crate) fn has_spare_room(&self, bytes: u64) -> bool {
         self.volume().is_none_or(|volume| volume.free >= volume.needed_for(Need::Scratch { bytes, file_bytes: 0 }))
+    }
+
+    /// Whether the volume is near a shortage: less than twice the node's headroom is free, in addition to its reserve.
+    pub(crate) fn is_tight(&self) -> bool {
+        self.has_less_spare_room(|headroom| headroom)
+    }
+
+    /// Whether the node may still be refusing writes.
+    pub(crate) fn is_short(&self) -> bool {
+        self.has_less_spare_room(|headroom| headroom / 4)
+    }
+
+    fn has_less_spare_room(&self, wanted: fn(u64) -> u64) -> bool {
+        self.volume().is_some_and(|volume| {
+            let margins = Margins::on(volume, true);
+            margins.spare(volume.free) < wanted(margins.headroom)
+        })
+    }
+
+    /// Whether the file system can punch holes. The probe is beyond the end of the lock file, so it changes nothing.
+    pub(crate) fn supports_holes(&self) -> bool {
+        holes::punch(self.lock.file(), 1 << 20..2 << 20).is_ok()
     }
 
     #[cfg(unix)]

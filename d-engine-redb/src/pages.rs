@@ -11,21 +11,24 @@
 //! atomically.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
+use std::fs::File;
+use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use d_engine_core::Error;
+use d_engine_core::platform::FileExt as _;
 use redb::{BackendError, StorageBackend};
 
+use crate::page_set::PageSet;
 use crate::unpoisoned;
 
 pub(crate) const PAGE: usize = 4096;
 const CHECKSUM: usize = 4;
 /// The number of pages that one page of checksums covers.
-const GROUP: u64 = (PAGE / CHECKSUM) as u64;
+pub(crate) const GROUP: u64 = (PAGE / CHECKSUM) as u64;
 const SECTOR: usize = 512;
 /// The offsets of the version and the checksum in the header's sector.
 const VERSION_AT: usize = SECTOR - 8;
@@ -54,26 +57,20 @@ pub(crate) struct Status {
     pub(crate) is_retired: AtomicBool,
     /// One bit for each page that has been read intact or written since the file was opened. Only such pages can be in redb's cache,
     /// and only they are sure to match their checksums: any other may be a free page that was never written, or was torn by a crash.
-    pub(crate) seen: Mutex<Vec<u64>>,
+    pub(crate) seen: Mutex<PageSet>,
+    /// The pages that have been written since [`Pages::track_writes`].
+    pub(crate) written: Mutex<Option<PageSet>>,
     /// The checksums of the pages that were written since the last fsync. Writing them by group saves a system call per page.
     pub(crate) unwritten: Arc<Mutex<BTreeMap<u64, [u8; CHECKSUM]>>>,
 }
 
 impl Status {
     fn note_seen(&self, first: u64, bytes: usize) {
-        let (mut seen, pages) = (unpoisoned(self.seen.lock()), first as usize..first as usize + bytes / PAGE);
-        if seen.len() < pages.end.div_ceil(WORD) {
-            seen.resize(pages.end.div_ceil(WORD), 0);
-        }
-        pages.for_each(|page| seen[page / WORD] |= 1 << (page % WORD));
+        unpoisoned(self.seen.lock()).insert(first..first + (bytes / PAGE) as u64);
     }
 
     fn forget_from(&self, page: u64) {
-        let (mut seen, page) = (unpoisoned(self.seen.lock()), page as usize);
-        seen.truncate(page / WORD + 1);
-        if let Some(word) = seen.get_mut(page / WORD) {
-            *word &= (1 << (page % WORD)) - 1;
-        }
+        unpoisoned(self.seen.lock()).remove(page..u64::MAX);
     }
 }
 
@@ -135,6 +132,10 @@ impl StorageBackend for Pages {
         let file = self.writable()?;
         for (first, part) in runs(offset, data.len())? {
             let pages = &data[part];
+            // Before the write, so that no hole is punched after it.
+            if let Some(written) = &mut *unpoisoned(self.status.written.lock()) {
+                written.insert(first..first + (pages.len() / PAGE) as u64);
+            }
             file.write(page_at(first), pages)?;
             for (number, page) in (first..).zip(pages.chunks(PAGE)) {
                 let sum = sum(number, page);
@@ -150,7 +151,7 @@ impl Pages {
     /// Verifies the pages of one step that have been [seen](Status::seen), without failing redb. A page that is being written may
     /// look damaged.
     pub(crate) fn scrub(&self, step: usize) -> Scrubbed {
-        let Some(seen) = unpoisoned(self.status.seen.lock()).get(step).copied() else { return Scrubbed::End };
+        let Some(seen) = unpoisoned(self.status.seen.lock()).word(step) else { return Scrubbed::End };
         // With a status of its own, so that the damage is not recorded as redb's.
         let unwritten = Arc::clone(&self.status.unwritten);
         let status = Arc::new(Status { path: self.status.path.clone(), unwritten, ..Status::default() });
@@ -164,6 +165,47 @@ impl Pages {
                 None => format!("{}: the read failed: {error}", self.status.path.display()),
             })),
         }
+    }
+
+    /// Whether `file` has the header of the latest commit. Another file may have been moved to this one's name.
+    pub(crate) fn is_in(&self, file: &File) -> bool {
+        let [mut own, mut other] = [[0; SECTOR]; 2];
+        self.file.read(page_at(0), &mut own).is_ok()
+            && file.read_exact_at(&mut other, page_at(0)).is_ok()
+            && own == other
+    }
+
+    /// Starts to record which pages are written. Returns those since the previous call.
+    pub(crate) fn track_writes(&self) -> PageSet {
+        unpoisoned(self.status.written.lock()).replace(PageSet::default()).unwrap_or_default()
+    }
+
+    pub(crate) fn stop_tracking(&self) {
+        *unpoisoned(self.status.written.lock()) = None;
+    }
+
+    /// Passes the byte ranges of the `free` pages in one group to `punch`, and adds those pages to `holes`. They must have been free
+    /// at some time after [`track_writes`](Self::track_writes). A page that has been written since that call is left alone.
+    pub(crate) fn discard(
+        &self,
+        free: &PageSet,
+        group: u64,
+        holes: &mut PageSet,
+        punch: impl Fn(Range<u64>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let pages: Vec<u64> = (group * GROUP..(group + 1) * GROUP).filter(|page| free.contains(*page)).collect();
+        for run in pages.chunk_by(|one, next| one + 1 == *next) {
+            // Held until the hole exists.
+            let written = unpoisoned(self.status.written.lock());
+            let written = written.as_ref().expect("without that record, a page in use could be discarded");
+            for unused in run.split(|page| written.contains(*page)) {
+                let Some((&first, &last)) = unused.first().zip(unused.last()) else { continue };
+                unpoisoned(self.status.seen.lock()).remove(first..last + 1);
+                punch(page_at(first)..page_at(last) + PAGE as u64)?;
+                holes.insert(first..last + 1);
+            }
+        }
+        Ok(())
     }
 
     /// Fills `out` with the current checksums of adjacent pages in one group.

@@ -1,5 +1,6 @@
 //! The key-value store: recent writes in memory, on top of the latest commit.
 
+mod in_place;
 mod reclaim;
 
 use std::fmt;
@@ -36,6 +37,8 @@ pub struct RedbKvStore {
     replacing: Mutex<()>,
     /// The calls of `replace_all` that wait for `replacing`. They make a copy of the current contents pointless.
     waiting_replacements: AtomicUsize,
+    /// The size of the file for each byte of its pairs, when they were last packed.
+    packed_ratio: Mutex<f64>,
 }
 
 impl RedbKvStore {
@@ -48,7 +51,13 @@ impl RedbKvStore {
         };
         directory.mark_used()?;
         let commits = Commits::new(tree, directory, recent::bytes_max(settings.cache_bytes));
-        Ok(Self { commits, settings, replacing: Mutex::default(), waiting_replacements: AtomicUsize::new(0) })
+        Ok(Self {
+            commits,
+            settings,
+            replacing: Mutex::default(),
+            waiting_replacements: AtomicUsize::new(0),
+            packed_ratio: Mutex::new(1.0),
+        })
     }
 
     fn view(&self) -> View {
@@ -148,11 +157,15 @@ impl KvStore for RedbKvStore {
         writer.advance(tree.delete(range))
     }
 
-    /// Copies the pairs to a new file while writes continue.
+    /// Copies the pairs to a new file while writes continue. With little free space, it punches holes into the file instead.
     fn reclaim_space(&self, live_bytes: u64, is_cancelled: &dyn Fn() -> bool) -> Result<()> {
         let _replacing = unpoisoned(self.replacing.lock());
         let must_stop = || is_cancelled() || self.waiting_replacements.load(Ordering::Relaxed) > 0;
         reclaim::run(self, live_bytes, &must_stop).inspect(|()| self.commits.bloat.clear())
+    }
+
+    fn reclaim_limit(&self, free_bytes: u64) -> Option<u64> {
+        reclaim::limit(&self.commits.directory, free_bytes)
     }
 
     fn is_bloated(&self) -> bool {

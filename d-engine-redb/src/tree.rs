@@ -109,6 +109,24 @@ impl Tree {
         self.database.commit(|table| Ok(table.retain_in((range.start, range.end), |_, _| false)?))
     }
 
+    /// Writes adjacent pairs of this tree again, into full leaves.
+    pub(crate) fn repack(&self, sorted: &[Pair]) -> Result<Self> {
+        self.database.commit(|table| {
+            let Some(((first, _), (last, _))) = sorted.first().zip(sorted.last()) else { return Ok(()) };
+            table.retain_in((Bound::Included(&first[..]), Bound::Included(&last[..])), |_, _| false)?;
+            let mut gap = table.upper_bound_mut(Bound::Included(&first[..]))?;
+            for (key, value) in sorted {
+                gap.insert_before(&key[..], &value[..])?;
+            }
+            Ok(gap.close()?)
+        })
+    }
+
+    /// Whether no other tree of this database exists. An older one keeps the pages that have been dropped since.
+    pub(crate) fn is_alone(&self) -> bool {
+        Arc::strong_count(&self.database) == 1
+    }
+
     pub(crate) fn pages(&self) -> &Pages {
         &self.database.file.pages
     }

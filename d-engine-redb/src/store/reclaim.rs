@@ -9,9 +9,11 @@ use std::sync::Arc;
 use d_engine_core::{Bytes, Direction, Error, KeyRange, KvStore, Result};
 use redb::StorageBackend;
 
+use super::in_place::InPlace;
 use super::{REPLACEMENT_CACHE_BYTES, RedbKvStore, abandon};
 use crate::changed::Changed;
 use crate::commits::Writer;
+use crate::directory::{Directory, RESERVE_BYTES};
 use crate::pages::PAGE;
 use crate::tree::{Settings, Tree};
 use crate::writeback::PacedFile;
@@ -19,8 +21,8 @@ use crate::writeback::PacedFile;
 /// A file is copied if it exceeds twice the live data by this much. A new file can be twice as large, because redb rounds pages up.
 const WASTE_BYTES_MIN: u64 = 16 << 20;
 /// The limits of one commit to the copy. The log's fsyncs may have to wait for it.
-const PART_BYTES: usize = 4 << 20;
-const PART_KEYS: usize = 16_384;
+pub(super) const PART_BYTES: usize = 4 << 20;
+pub(super) const PART_KEYS: usize = 16_384;
 /// The changes that the first round of catching up may copy while writes wait. Each further round allows this much more.
 const LAST_KEYS: usize = 512;
 const LAST_BYTES: usize = 1 << 20;
@@ -28,11 +30,35 @@ const ROUNDS_MAX: usize = 32;
 
 /// The caller holds the right to replace the file.
 pub(super) fn run(store: &RedbKvStore, live_bytes: u64, must_stop: &dyn Fn() -> bool) -> Result<()> {
-    let (commits, needed) = (&store.commits, live_bytes.saturating_mul(2));
-    if commits.directory.store_bytes()? <= needed.saturating_add(WASTE_BYTES_MIN) {
+    let directory = &store.commits.directory;
+    let needed = live_bytes.saturating_mul(2);
+    let is_wasteful = || directory.store_bytes().map(|bytes| bytes > needed.saturating_add(WASTE_BYTES_MIN));
+    let lacks_room = directory.is_tight() || is_wasteful()? && directory.admit_reclaim(needed).is_err();
+    if lacks_room && directory.supports_holes() {
+        let mut in_place = InPlace::new(store, must_stop)?;
+        if in_place.punch()? {
+            return if directory.is_short() || is_wasteful()? { in_place.pack(live_bytes) } else { Ok(()) };
+        }
+    }
+    if !is_wasteful()? {
         return Ok(());
     }
-    commits.directory.admit_reclaim(needed)?;
+    directory.admit_reclaim(needed)?;
+    copy(store, must_stop)
+}
+
+/// The most live data with which [`run`] returns space.
+pub(super) fn limit(directory: &Directory, free_bytes: u64) -> Option<u64> {
+    if directory.supports_holes() {
+        // Without its reserve, the store cannot commit a deletion.
+        return (free_bytes < RESERVE_BYTES).then_some(0);
+    }
+    let worthwhile = directory.store_bytes().ok()?.saturating_sub(WASTE_BYTES_MIN);
+    Some(worthwhile.min(free_bytes.saturating_sub(RESERVE_BYTES)) / 2)
+}
+
+fn copy(store: &RedbKvStore, must_stop: &dyn Fn() -> bool) -> Result<()> {
+    let commits = &store.commits;
     *commits.writer()?.changed() = Some(Changed::default());
     let (mut writer, tree) = match replace(store, must_stop) {
         Ok(Some(replaced)) => replaced,
