@@ -230,6 +230,14 @@ impl Survey {
         self.best_of(cluster).is_some() || self.has_response_from(address)
     }
 
+    /// Whether the leader of a caller's cluster has removed or replaced it. It then dials the members of an outdated list.
+    pub(super) fn has_left(&self, caller: &Hello) -> bool {
+        // Some released versions report the incarnation 0 for every member.
+        let is_caller = |it: &MemberStatus| it.node == caller.node && [0, caller.incarnation].contains(&it.incarnation);
+        let current = self.best_of(caller.cluster).map(Other::status).filter(|status| status.is_leader());
+        current.is_some_and(|leader| !leader.members.is_empty() && !leader.members.iter().any(is_caller))
+    }
+
     pub(super) fn asked(&self) -> Asked {
         Asked(self.addresses.iter().map(|address| (address.clone(), self.failures.get(address).cloned())).collect())
     }

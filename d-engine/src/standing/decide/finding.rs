@@ -27,8 +27,9 @@ impl<'a> Finding<'a> {
         let has_leader = |other: &Other| other.status().leader.is_some();
         let has_claim = |other: &Other| me.claimed_by(seen, other.status().cluster).is_some();
         let Some(source) = sources.clone().max_by_key(|it| (has_leader(it), has_claim(it))) else {
-            let stranger = seen.callers.iter().find(|it| !me.config.cluster.new && seen.best_of(it.cluster).is_some());
-            return stranger.map(Self::Stranger).or(seen.callers.first().map(Self::Caller)).unwrap_or(Self::Nothing);
+            let mut callers = seen.callers.iter().filter(|caller| !seen.has_left(caller));
+            let stranger = callers.clone().find(|it| !me.config.cluster.new && seen.best_of(it.cluster).is_some());
+            return stranger.map(Self::Stranger).or(callers.next().map(Self::Caller)).unwrap_or(Self::Nothing);
         };
         // Unlike a seed, a host name may also lead to a node that an earlier cluster has left behind.
         let is_rival = |it: &Other| me.config.has_seeds() || has_leader(it) || has_claim(it) && !has_claim(source);
