@@ -41,7 +41,7 @@ use d_engine_core::command::MAX_KEY_LEN;
 use d_engine_net::network::Network;
 use d_engine_raft::NodeId;
 
-pub(crate) use check::has_placeholder;
+pub(crate) use check::{has_invalid_ip, has_placeholder};
 pub use compression::Compression;
 pub use engine::Engine;
 pub use key::{Key, key, keys, section_about};

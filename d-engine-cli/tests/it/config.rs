@@ -134,3 +134,25 @@ fn the_values_of_the_options_of_rocksdb_are_checked() {
     check("storage.options.write_buffer_size=64MB").failed(2, "write_buffer_size must be a number of bytes");
     check("storage.options.compression=gzip").failed(2, "compression must be none, lz4 or zstd");
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn the_manual_sets_the_backup_url_in_a_generated_and_in_the_packaged_file() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let page = fs::read_to_string(root.join("docs/continuous-backup.md")).unwrap();
+    let (_, section) = page.split_once("## Turn it on").unwrap();
+    let block = section.split("```").nth(1).unwrap();
+    let edits = Vec::from_iter(block.lines().filter(|line| line.contains("d-engine.toml"))).join("\n");
+    for text in [run(&["config", "init"]).ok(), fs::read_to_string(root.join("deploy/debian/d-engine.toml")).unwrap()] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let path = file.path().to_str().unwrap();
+        fs::write(path, text).unwrap();
+        let script = edits.replace("/etc/d-engine/d-engine.toml", path);
+        for _ in ["once", "again"] {
+            Ran::from(std::process::Command::new("sh").args(["-ec", &script]).output().unwrap()).ok();
+            assert!(
+                run(&["config", "explain", "backup.url", "--config", path, "-o", "plain"]).ok().contains("\tfile:///")
+            );
+        }
+    }
+}

@@ -1,6 +1,6 @@
 //! Checks a configuration for contradictory settings.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use d_engine_api::{COMMAND_LEN_MAX, ENTRIES_LEN_MAX};
@@ -58,6 +58,11 @@ impl NodeConfig {
         self.tls.check(&mut problems);
         self.check_quota(&mut problems);
         self.check_units(&mut problems);
+        if self.backup.url.as_deref().is_some_and(has_variable) {
+            let why = "contains a variable, and variables are not expanded; write its value instead, or set \
+                       D_ENGINE__BACKUP__URL. If the name is meant literally, percent-encode it in the URL";
+            problems.push(("backup.url".into(), why.into()));
+        }
         if let Some(backend) = self.storage.engine.and_then(super::Engine::backend) {
             problems.extend(self.storage.options.unknown(backend));
         }
@@ -205,19 +210,21 @@ impl NodeConfig {
         }
         let peers = &self.cluster.peers;
         let mut refuse = |why: String| problems.push(("cluster.peers".into(), why));
-        for (place, (node, address)) in peers.iter().enumerate() {
+        let mut nodes = BTreeSet::new();
+        let mut addresses = BTreeMap::new();
+        for (node, address) in peers {
             if *node == 0 {
                 refuse("contains node id 0; node ids must be 1 or more".into());
             }
             if let Err(why) = check_host_port(address) {
                 refuse(format!("node {node}: {why}"));
             }
-            for (other, same) in &peers[..place] {
-                if other == node {
-                    refuse(format!("lists node {node} twice"));
-                } else if same == address {
-                    refuse(format!("nodes {other} and {node} have the same address, {address}"));
-                }
+            if !nodes.insert(node) {
+                refuse(format!("lists node {node} twice"));
+            }
+            let other = *addresses.entry(address).or_insert(node);
+            if other != node {
+                refuse(format!("nodes {other} and {node} have the same address, {address}"));
             }
         }
     }
@@ -235,8 +242,10 @@ pub(super) fn check_host_port(address: &str) -> Result<(), String> {
         };
     }
     let good = address.rsplit_once(':').is_some_and(|(host, port)| is_host_name(host) && port.parse::<u16>().is_ok());
-    if good {
+    if good && !has_invalid_ip(address) {
         Ok(())
+    } else if has_invalid_ip(address) {
+        Err(format!("\"{address}\" is not a valid address; an IPv4 address is four numbers from 0 to 255"))
     } else if has_placeholder(address) {
         Err(format!(
             "\"{address}\" is not a valid address; variables are not expanded, so give the host and port themselves"
@@ -251,8 +260,24 @@ pub(crate) fn has_placeholder(address: &str) -> bool {
     address.contains(['$', '{', '<'])
 }
 
+/// Whether the host of `host[:port]` is a mistyped IPv4 address. No resolver finds it, or it finds another machine.
+pub(crate) fn has_invalid_ip(address: &str) -> bool {
+    let parts = Vec::from_iter(address.split([':', '/']).next().unwrap_or_default().split('.'));
+    let is_numeric = parts.len() >= 3 && parts.iter().all(|part| part.bytes().all(|byte| byte.is_ascii_digit()));
+    is_numeric && (parts.len() != 4 || parts.iter().any(|part| part.parse::<u8>().is_err()))
+}
+
+/// Whether a URL or a path has a variable of a shell or a template in it. Unlike a host name, it may contain their characters.
+pub(super) fn has_variable(text: &str) -> bool {
+    let is_name = |rest: &str| rest.starts_with(|it: char| it.is_ascii_uppercase() || "{(".contains(it));
+    text.split('$').skip(1).any(is_name) || text.contains("{{") || text.contains('<') && text.contains('>')
+}
+
 fn is_host_name(host: &str) -> bool {
-    !host.is_empty() && host.chars().all(|it| it.is_alphanumeric() || ".-_".contains(it))
+    !host.is_empty()
+        && !host.starts_with('.')
+        && !host.contains("..")
+        && host.chars().all(|it| it.is_alphanumeric() || ".-_".contains(it))
 }
 
 #[cfg(test)]
@@ -360,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_placeholder_is_not_a_host_name() {
+    fn a_placeholder_or_a_mistyped_ip_address_is_not_a_host_name() {
         let errors = |address: &str| {
             let new = || NodeConfig::new(1, "x");
             let mut etcd = new();
@@ -368,11 +393,32 @@ mod tests {
             [new().advertise(address), new().join(address), new().seeds([address]), new().peers([(1, address)]), etcd]
                 .map(|config| config.check().is_err())
         };
-        for address in ["${HOST}:9081", "$(POD_NAME).db:9081", "{{ host }}:9081", "<host>:9081"] {
+        for address in [
+            "${HOST}:9081",
+            "$(POD_NAME).db:9081",
+            "{{ host }}:9081",
+            "<host>:9081",
+            "10.0.0.256:9081",
+            "10.0.1:9081",
+            "10.0.0.1.2:9081",
+            "10..0.1:9081",
+        ] {
             assert_eq!(errors(address), [true; 5], "{address}");
         }
-        for address in ["db-0.my_service.local.:9081", "10.0.0.1:9081", "[fe80::1%2]:9081"] {
+        for address in ["db-0.my_service.local.:9081", "10.0.0.1:9081", "10.0.0.256.example:9081", "[fe80::1%2]:9081"] {
             assert_eq!(errors(address), [false; 5], "{address}");
         }
+    }
+
+    #[test]
+    fn a_variable_in_the_backup_url_is_refused() {
+        let is_valid = |url: &str| {
+            let mut config = NodeConfig::for_dir("x");
+            config.backup.url = Some(url.to_owned());
+            config.check().is_ok()
+        };
+        let wrong = ["s3://b/${ENV}", "s3://$BUCKET/a", "gs://b/$(POD)", "file:///b/{{ env }}", "az://<container>/a"];
+        assert_eq!(wrong.map(is_valid), [false; 5]);
+        assert_eq!(["s3://b/prod", "s3://b/%24%7BENV%7D", "file:///mnt/share$/a"].map(is_valid), [true; 3]);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use super::{EtcdSection, has_placeholder};
+use super::{EtcdSection, has_invalid_ip, has_placeholder};
 
 impl EtcdSection {
     /// Validates the section and returns each problem as a `(key, reason)` pair.
@@ -19,7 +19,10 @@ impl EtcdSection {
         }
         for url in self.advertise.iter().flat_map(|urls| urls.split(',')).map(str::trim) {
             if !url.split_once("://").is_some_and(|(scheme, host)| {
-                matches!(scheme, "http" | "https") && !host.is_empty() && !has_placeholder(host)
+                matches!(scheme, "http" | "https")
+                    && !host.is_empty()
+                    && !has_placeholder(host)
+                    && !has_invalid_ip(host)
             }) {
                 add("advertise", format!("\"{url}\" is not a valid URL; use http://host:port or https://host:port"));
             }

@@ -1,6 +1,7 @@
 //! Finds settings that are probably a mistake, such as a size whose unit was forgotten.
 
 use super::NodeConfig;
+use super::check::has_variable;
 use super::key::{Key, keys};
 
 /// No plausible size or rate is smaller.
@@ -23,6 +24,13 @@ impl NodeConfig {
             let used = segment.clamp(*SEGMENT_BYTES.start(), *SEGMENT_BYTES.end());
             warnings
                 .push(format!("storage.segment_bytes_max is {segment} bytes, which is out of range; {used} is used"));
+        }
+        let paths =
+            [("node.data_dir", Some(&self.node.data_dir)), ("node.identity_file", self.node.identity_file.as_ref())];
+        let paths =
+            paths.into_iter().filter(|(_, path)| path.is_some_and(|path| has_variable(&path.to_string_lossy())));
+        for key in paths.map(|(key, _)| key.to_owned()).chain(self.storage.options.with_variables()) {
+            warnings.push(format!("{key} seems to contain a variable, but variables are not expanded"));
         }
         if self.cluster.new {
             let why = "cluster.new is set; remove it once the cluster exists, or this node can bootstrap a second cluster if \
@@ -75,5 +83,15 @@ mod tests {
             "storage.segment_bytes_max is 64 bytes, which is out of range; 8192 is used",
         ];
         assert_eq!(config.warnings(), warnings);
+    }
+
+    #[test]
+    fn a_variable_in_a_path_or_an_option_causes_a_warning_that_hides_the_value() {
+        let mut config = NodeConfig::for_dir("/var/lib/${ENV}");
+        config.storage.options.set("url", "s3://b/${ENV}");
+        config.storage.options.set("password", "pa$Sword");
+        let expected = ["node.data_dir", "storage.options.url"]
+            .map(|key| format!("{key} seems to contain a variable, but variables are not expanded"));
+        assert_eq!(config.warnings(), expected);
     }
 }

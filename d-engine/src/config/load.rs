@@ -2,6 +2,7 @@
 
 pub(super) mod file;
 mod nearest;
+mod outline;
 mod syntax_hints;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +18,8 @@ use file::File;
 use nearest::nearest;
 
 const ENVIRONMENT_PREFIX: &str = "D_ENGINE__";
+/// Each problem quotes its line, which may hold a long list.
+const PROBLEMS_PER_KEY_MAX: usize = 20;
 /// The keys that tie a node to its cluster. Templates turn an unset variable into an empty one, which must not erase them.
 const IDENTIFYING: [&str; 8] = [
     "cluster.id",
@@ -204,7 +207,13 @@ impl Loader {
         self.config.unlisted.sets_snapshot_entries = self.places.contains_key("snapshot.entries");
         self.config.unlisted.sets_max_entries_behind = self.places.contains_key("snapshot.max_entries_behind");
         self.config.clear_implicit_id();
+        let mut counts = BTreeMap::<String, usize>::new();
         for (name, why) in self.config.problems(&self.unread) {
+            let count = counts.entry(name.clone()).or_default();
+            *count += 1;
+            if *count > PROBLEMS_PER_KEY_MAX {
+                continue;
+            }
             let related = key(&name).map(Key::related).unwrap_or_default();
             // One that is not set contradicts one that is.
             let mut places = [name.as_str()].into_iter().chain(related.iter().copied()).map(|key| self.places.get(key));
@@ -462,5 +471,18 @@ max_conections = 7
     fn a_file_of_another_kind_is_given_up_soon() {
         let (lines, shown) = wrong_lines(&"<p>no configuration</p>\n".repeat(2000));
         assert!(lines.len() < 30 && shown.contains("the rest of the file is not valid TOML"), "{shown}");
+    }
+
+    /// Each of these took minutes while the time grew with the square of the size.
+    #[test]
+    fn long_files_lines_and_lists_are_checked_completely() {
+        let each = |item: fn(usize) -> String| String::from_iter((1..=20_000).map(item));
+        let problems = |text: String| from_text(&text).map_or_else(|errors| errors.problems().len(), |_| 0);
+        assert_eq!(problems(format!("[storage.options]\n{}", each(|n| format!("o{n} = 1\n")))), 0);
+        assert_eq!(problems(format!("storage.options = {{ {}last = 1 }}", each(|n| format!("o{n} = 1, ")))), 0);
+        assert_eq!(problems(format!("cluster.seeds = [{}]", each(|n| format!("'{n}=h{n}:1', ")))), 0);
+        assert_eq!(problems(format!("[cluster.peers]\n{}", each(|n| format!("{n} = 'h{n}:1'\n")))), 0);
+        assert!(problems(each(|_| "[node]\n".to_owned())) > 0);
+        assert!(problems(format!("cluster.peers = [{}]", each(|_| "'1=a:1', ".to_owned()))) > 0);
     }
 }

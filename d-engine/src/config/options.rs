@@ -49,6 +49,11 @@ impl StorageOptions {
         unknown.map(move |name| (format!("{OPTIONS}.{name}"), why.clone()))
     }
 
+    /// Returns the keys of the options that contain `${`. A password may well contain a single `$`.
+    pub(super) fn with_variables(&self) -> impl Iterator<Item = String> {
+        self.0.iter().filter(|(_, value)| value.contains("${")).map(|(name, _)| format!("{OPTIONS}.{name}"))
+    }
+
     /// Sets an option from a file, a variable or a flag. The error never quotes the value.
     pub(super) fn read_one(&mut self, name: &str, value: &Value) -> Result<(), String> {
         match value {

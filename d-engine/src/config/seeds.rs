@@ -1,5 +1,7 @@
 //! The entries of `cluster.seeds`, and the node IDs that follow from the configuration alone.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use d_engine_raft::NodeId;
 
 use super::NodeConfig;
@@ -104,16 +106,19 @@ impl NodeConfig {
         if self.has_seeds() && (self.cluster.join.is_some() || !self.cluster.peers.is_empty()) {
             refuse("cannot be set together with cluster.peers or cluster.join, because it replaces both".into());
         }
-        let seeds: Vec<_> = self.seed_entries().collect();
-        for (position, seed) in seeds.iter().enumerate() {
+        let mut addresses = BTreeSet::new();
+        let mut first_with_id = BTreeMap::new();
+        for seed in self.seed_entries() {
             let (id, address) = (seed.id(), seed.address);
+            let is_repeated = !addresses.insert(address.to_ascii_lowercase());
+            let other = *first_with_id.entry(id).or_insert(address);
             if let Err(why) = check_host_port(address) {
                 refuse(why);
             } else if id == 0 {
                 refuse(format!("has an invalid node id for {address}; node ids are positive integers"));
-            } else if seeds[..position].iter().any(|other| other.address.eq_ignore_ascii_case(address)) {
+            } else if is_repeated {
                 refuse(format!("lists {address} twice"));
-            } else if let Some(Seed { address: other, .. }) = seeds[..position].iter().find(|other| other.id() == id) {
+            } else if other != address {
                 refuse(format!(
                     "gives {other} and {address} the same node id, {id}; choose another, as in ID={address}"
                 ));

@@ -106,6 +106,7 @@ impl Restore {
             let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty());
             if port.is_none_or(|(_, port)| port.parse::<u16>().map_or(true, |port| port == 0))
                 || crate::config::has_placeholder(address)
+                || crate::config::has_invalid_ip(address)
             {
                 return fail(format!("invalid address {address:?} for node {node}; use host:port"));
             }

@@ -7,6 +7,7 @@ use std::ops::Range;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Error};
 
+use super::outline::{Outline, section_of};
 use super::syntax_hints;
 use crate::config::ConfigProblem;
 use crate::config::key::{key, section_about};
@@ -18,6 +19,8 @@ use crate::config::value::Value;
 const BROKEN_MAX: usize = 20;
 /// How many lines above a mistake its statement may begin.
 const STATEMENT_LINES_MAX: usize = 50;
+/// How many settings of one line are shown with its text. Each has a copy of it.
+const QUOTED_PER_LINE_MAX: usize = 100;
 
 /// A file's text, and how errors call the file.
 #[derive(Clone, Copy)]
@@ -38,6 +41,19 @@ pub(in crate::config) struct Content {
 
 impl File<'_> {
     pub(in crate::config) fn read(self) -> Content {
+        Reader { path: self.path, text: self.text, outline: &Outline::of(self.text) }.read()
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Reader<'a> {
+    path: &'a str,
+    text: &'a str,
+    outline: &'a Outline<'a>,
+}
+
+impl Reader<'_> {
+    fn read(self) -> Content {
         let mut content = Content::default();
         let mut rest = self.text.to_owned();
         while let Some(broken) = self.read_rest(&rest, &mut content) {
@@ -54,7 +70,7 @@ impl File<'_> {
         let (root, errors) = DeTable::parse_recoverable(rest);
         let Some(error) = errors.iter().filter(|error| !is_repetition(error)).min_by_key(|error| start_of(error))
         else {
-            content.problems.extend(errors.iter().map(|error| self.repetition(start_of(error))));
+            content.problems.extend(errors.iter().take(BROKEN_MAX).map(|error| self.repetition(start_of(error))));
             content.settings = self.settings(root.get_ref());
             return None;
         };
@@ -111,8 +127,17 @@ impl File<'_> {
             }
         }
         found.sort_by_key(|(_, key, _)| key.start);
+        let mut previous_line = 0;
+        let mut earlier_in_line = 0;
         let setting = |(name, key, value): (String, Range<usize>, &Spanned<DeValue<'_>>)| {
-            (name, plain(value), self.place(key.start..value.span().end.max(key.end)))
+            let line = self.outline.line_number(key.start);
+            earlier_in_line = if std::mem::replace(&mut previous_line, line) == line { earlier_in_line + 1 } else { 0 };
+            let place = if earlier_in_line < QUOTED_PER_LINE_MAX {
+                self.place(key.start..value.span().end.max(key.end))
+            } else {
+                Place::File { path: self.path.to_owned(), line, column: 1, width: 0, text: String::new() }
+            };
+            (name, plain(value), place)
         };
         found.into_iter().map(setting).collect()
     }
@@ -138,7 +163,7 @@ impl File<'_> {
     /// The key that is set in the line which begins here, as `section.name`.
     fn key_at(self, start: usize) -> Option<String> {
         let name = syntax_hints::name(&self.text[line_at(self.text, start)])?;
-        let section = self.text[..start].lines().rev().find_map(section_of);
+        let section = self.outline.section_before(start);
         Some(section.map_or_else(|| name.to_owned(), |section| format!("{section}.{name}")))
     }
 
@@ -149,7 +174,7 @@ impl File<'_> {
         let end = character_at(self.text, span.end.clamp(start, line.end.max(start)));
         Place::File {
             path: self.path.to_owned(),
-            line: self.text[..start].matches('\n').count() + 1,
+            line: self.outline.line_number(start),
             column: self.text[line.start..start].chars().count() + 1,
             width: self.text[start..end].trim_end().chars().count(),
             text: if self.may_hold_secret(line.start) { masked(&self.text[line]) } else { self.text[line].to_owned() },
@@ -160,7 +185,7 @@ impl File<'_> {
     /// this holds for every line that is not recognized as something else.
     fn may_hold_secret(self, start: usize) -> bool {
         let line = &self.text[line_at(self.text, start)];
-        let header = self.text[..start].lines().rev().find(|line| line.trim_start().starts_with('['));
+        let header = self.outline.header_before(start);
         let (name, value) = line.split_once('=').unwrap_or((line, ""));
         let names = format!("{}{name}", header.unwrap_or_default()).to_lowercase();
         let is_in_storage = names.contains("storage") || names.contains("option");
@@ -174,7 +199,7 @@ impl File<'_> {
 
     /// Whether the line that begins here is within a list that is the value of a known key.
     fn continues_list(self, start: usize) -> bool {
-        let bracket = self.text[..start].rfind(['[', ']']).filter(|at| self.text[*at..].starts_with('['));
+        let bracket = self.outline.bracket_before(start).filter(|at| self.text[*at..].starts_with('['));
         bracket.and_then(|at| self.key_at(line_at(self.text, at).start)).is_some_and(|name| key(&name).is_some())
     }
 }
@@ -215,11 +240,6 @@ fn character_at(text: &str, at: usize) -> usize {
 fn line_at(text: &str, at: usize) -> Range<usize> {
     let start = text[..character_at(text, at)].rfind('\n').map_or(0, |end| end + 1);
     start..start + text[start..].lines().next().unwrap_or_default().len()
-}
-
-/// `raft` of the line `[raft]`.
-fn section_of(line: &str) -> Option<&str> {
-    syntax_hints::as_name(line.trim_start().strip_prefix('[')?.split(']').next()?)
 }
 
 /// The lines of the statement that is broken at this byte.

@@ -11,6 +11,7 @@ use d_engine_api::{ClientError, MembershipError, NodeReport, Operated, Operation
 use d_engine_raft::{Change, ChangeError, NodeId, PeerStatus, Rejection, Status};
 use tokio::time::Instant;
 
+use crate::config::{has_invalid_ip, has_placeholder};
 use crate::event_loop::Refusal;
 use crate::node_core::NodeCore;
 use crate::node_core::requests::outcome::outcome_of_write;
@@ -29,7 +30,7 @@ impl NodeCore {
         if let Operation::AddLearner { address, .. }
         | Operation::Replace { address, .. }
         | Operation::Move { address, .. } = operation.unpinned()
-            && printable(address) != *address
+            && (printable(address) != *address || has_placeholder(address) || has_invalid_ip(address))
         {
             return Err(ClientError::malformed(format!("{address:?} is not a valid address; use host:port")));
         }
