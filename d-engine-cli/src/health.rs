@@ -28,19 +28,20 @@ pub(crate) async fn health(Health { address }: Health) -> Result<(), Failure> {
     let answer = answer.map_err(|error| {
         Failure::new(format!("cannot query {}: {error}", d_engine_net::printable(&address))).next("d-engine status")
     })?;
-    let (head, reason) = answer.split_once("\r\n\r\n").unwrap_or((&answer, "invalid HTTP response"));
-    if head.split(' ').nth(1) == Some("200") {
-        print(reason.trim());
-        return Ok(());
-    }
-    Err(Failure::new(format!("{address} is not ready: {}", reason.trim())).next("d-engine status"))
+    answer
+        .map(print)
+        .map_err(|reason| Failure::new(format!("{address} is not ready: {reason}")).next("d-engine status"))
 }
 
-async fn ask(address: &str) -> io::Result<String> {
+/// Returns what a ready node says, or why the node is not ready.
+pub(crate) async fn ask(address: &str) -> io::Result<Result<String, String>> {
     let mut stream = TcpStream::connect(address).await?;
     let request = format!("GET /readyz HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).await?;
-    Ok(String::from_utf8_lossy(&answer).into_owned())
+    let answer = String::from_utf8_lossy(&answer);
+    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, "invalid HTTP response"));
+    let body = body.trim().to_owned();
+    Ok(if head.split(' ').nth(1) == Some("200") { Ok(body) } else { Err(body) })
 }

@@ -9,9 +9,12 @@ use std::io;
 use std::net::TcpListener;
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use d_engine::cluster::FailureKind;
 use d_engine::config::Engine;
+use d_engine::{ClientError, Reason};
 use d_engine_harness::processes::{Lifetime, free_ports};
 use d_engine_net::{Client, ClientOptions};
 use serde::{Deserialize, Serialize};
@@ -259,21 +262,41 @@ impl LocalCluster {
 
     /// The node that leads, once every member that runs agrees on it.
     pub(crate) async fn leader_of(&mut self, client: &Client) -> Result<u64, String> {
-        let leader = async |address: &str| {
-            let asked = tokio::time::timeout(STATUS_TIMEOUT, client.status_of(address)).await;
-            let own = asked.ok()?.ok()?;
-            if own.leader.is_some() || own.failure.is_none() {
-                return own.leader;
-            }
-            // A removed node never hears from a leader, so it has no say.
-            let leader = tokio::time::timeout(STATUS_TIMEOUT, client.confirmed_status()).await.ok()?.ok()?;
-            leader.leader.filter(|_| {
-                own.cluster == leader.cluster
-                    && leader.members.iter().all(|member| member.incarnation != own.incarnation)
-            })
-        };
-        self.nodes.leader(leader).await
+        self.nodes.leader(async |address| leader_known_at(client, address).await.ok()?).await
     }
+
+    /// Like [`leader_of`](Self::leader_of). If the nodes require a token, this waits until they are ready instead, and returns `None`.
+    pub(crate) async fn leader_if_public(&mut self, client: &Client) -> Result<Option<u64>, String> {
+        const HIDDEN: u64 = 0;
+        let needs_token = AtomicBool::new(false);
+        let leader = async |address: &str| {
+            if needs_token.load(Ordering::Relaxed) {
+                let readiness = tokio::time::timeout(STATUS_TIMEOUT, crate::health::ask(address)).await.ok()?.ok()?;
+                // The probe's response has only text.
+                let is_removed = |why: String| FailureKind::of_text(&why) == FailureKind::Removed;
+                return readiness.err().is_none_or(is_removed).then_some(HIDDEN);
+            }
+            let known = leader_known_at(client, address).await;
+            needs_token
+                .store(matches!(known, Err(ClientError::Rejected { why: Reason::Access(_) })), Ordering::Relaxed);
+            known.ok()?
+        };
+        self.nodes.leader(leader).await.map(|leader| (leader != HIDDEN).then_some(leader))
+    }
+}
+
+async fn leader_known_at(client: &Client, address: &str) -> Result<Option<u64>, ClientError> {
+    let Ok(own) = tokio::time::timeout(STATUS_TIMEOUT, client.status_of(address)).await else { return Ok(None) };
+    let own = own?;
+    if own.leader.is_some() || own.failure.is_none() {
+        return Ok(own.leader);
+    }
+    // A removed node never hears from a leader, so it has no say.
+    let Ok(leader) = tokio::time::timeout(STATUS_TIMEOUT, client.confirmed_status()).await else { return Ok(None) };
+    let leader = leader?;
+    Ok(leader.leader.filter(|_| {
+        own.cluster == leader.cluster && leader.members.iter().all(|member| member.incarnation != own.incarnation)
+    }))
 }
 
 impl Deref for LocalCluster {

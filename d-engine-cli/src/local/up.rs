@@ -119,17 +119,24 @@ impl Up {
 async fn run(cluster: &mut LocalCluster, is_new: bool) -> Result<(), String> {
     cluster.start_all(&[]).await?;
     let client = cluster.client()?;
-    let leader = cluster.leader_of(&client).await?;
+    let leader = cluster.leader_if_public(&client).await?;
+    let state = leader.map_or("access control is on".to_owned(), |leader| format!("node {leader} leads"));
     let what = if is_new { "a new cluster" } else { "the cluster" };
     let directory = cluster.directory().display();
-    print(format_args!("started {what} of {} in {directory}; node {leader} leads", nodes(cluster.addresses().len())));
-    if !is_new && let Ok(status) = client.confirmed_status().await {
+    print(format_args!("started {what} of {} in {directory}; {state}", nodes(cluster.addresses().len())));
+    if !is_new
+        && leader.is_some()
+        && let Ok(status) = client.confirmed_status().await
+    {
         for id in cluster.ids().into_iter().filter(|id| status.members.iter().all(|member| member.node != *id)) {
             print(format_args!("node {id} was removed from the cluster, and serves no requests"));
         }
     }
     print("");
     cluster.exports().iter().for_each(|line| print(format_args!("  {line}")));
+    if leader.is_none() {
+        print("  export D_ENGINE_TOKEN=$(cat TOKEN_FILE)");
+    }
     let program = crate::program::name();
     print(format_args!("  {program} status\n  {program} put colour blue\n  {program} get colour\n  {program} watch\n"));
     print(format_args!("Logs are in {directory}/n*.log. Press Ctrl-C to stop the nodes; their data is kept."));

@@ -77,6 +77,23 @@ fn a_cluster_comes_up_again_after_a_member_was_removed() {
 }
 
 #[test]
+fn a_cluster_with_access_control_comes_up_again_without_a_token() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("cluster");
+    let token = directory.path().join("admin.token");
+    let token = token.to_str().unwrap();
+    let up = Up::start(&data, &["--port", &first_port()]);
+    up.run(&["put", "k", "v"]).ok();
+    up.run(&["member", "remove", "1"]).ok();
+    up.run(&["access", "on", "--token-out", token]).ok();
+    up.interrupt();
+    let up = Up::start(&data, &[]);
+    up.program.wait_for_line("D_ENGINE_TOKEN=");
+    assert_eq!(up.run(&["get", "k", "--token-file", token]).ok(), "v");
+    up.interrupt();
+}
+
+#[test]
 fn a_node_that_dies_is_reported_and_not_started_again() {
     let directory = tempfile::tempdir().unwrap();
     let up = Up::start(directory.path(), &["--port", &first_port(), "--engine", "mem"]);
