@@ -38,6 +38,7 @@ mod reading;
 mod record;
 mod requests;
 mod retention;
+mod retryable;
 mod time;
 mod timeline;
 mod upload;

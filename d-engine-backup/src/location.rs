@@ -16,6 +16,7 @@ use object_store::{BackoffConfig, Certificate, ClientOptions, ObjectStore, Retry
 use url::Url;
 
 use crate::requests::PATIENCE;
+use crate::retryable;
 
 const FORMS: &str = "use s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH or file:///DIRECTORY";
 /// Parts of the names of variables whose values are secret.
@@ -176,7 +177,8 @@ fn cloud(
         "s3" => {
             let options = client_options(environment, &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"])?;
             let options = ca_bundle(environment)?.into_iter().fold(options, ClientOptions::with_root_certificate);
-            let mut builder = AmazonS3Builder::new().with_client_options(options);
+            let mut builder =
+                AmazonS3Builder::new().with_client_options(options).with_http_connector(retryable::Connector);
             let has_checksums =
                 environment.get("AWS_CHECKSUM_ALGORITHM").is_none_or(|name| !name.eq_ignore_ascii_case("none"));
             if has_checksums {

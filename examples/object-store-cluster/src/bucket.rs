@@ -113,7 +113,7 @@ impl HttpService for StatusCheck {
         let method = request.method().clone();
         // An upload or a listing gets a 404 only if the bucket is missing.
         let may_be_missing = method != "PUT" && request.uri().query().is_none();
-        let response = self.inner.execute(request).await?;
+        let response = mark_timeout(self.inner.execute(request).await?).await?;
         let status = response.status();
         match status.as_u16() {
             404 if may_be_missing => {}
@@ -127,4 +127,18 @@ impl HttpService for StatusCheck {
         }
         Ok(response)
     }
+}
+
+/// S3 reports a request whose body has not arrived in time as a 400. This makes it a 408, which object_store retries.
+async fn mark_timeout(response: HttpResponse) -> Result<HttpResponse, HttpError> {
+    if response.status() != 400 {
+        return Ok(response);
+    }
+    let (mut head, body) = response.into_parts();
+    let body = body.bytes().await?;
+    let text = String::from_utf8_lossy(&body);
+    if text.contains("<Code>RequestTimeout</Code>") || text.contains("<Code>IncompleteBody</Code>") {
+        head.status = reqwest::StatusCode::REQUEST_TIMEOUT;
+    }
+    Ok(HttpResponse::from_parts(head, body.into()))
 }

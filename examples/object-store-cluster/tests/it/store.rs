@@ -1,6 +1,8 @@
 //! What the laws do not cover.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -88,6 +90,24 @@ fn a_wrong_key_or_bucket_is_not_an_outage() {
         let wrong = options(server.address()).with(name, value);
         let error = BucketStore::open(tempdir().unwrap().path(), &wrong).err().unwrap();
         assert!(matches!(error, Error::Backend(_)) && error.to_string().contains("rejected"), "{name}: {error}");
+    }
+}
+
+#[test]
+fn a_request_timeout_is_an_outage_despite_its_status() {
+    for (code, is_outage) in [("RequestTimeout", true), ("RequestTimeTooSkewed", false)] {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let options = options(listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            let body = format!("<Error><Code>{code}</Code></Error>");
+            for mut stream in listener.incoming().flatten() {
+                BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+                let head = format!("Connection: close\r\nContent-Length: {}", body.len());
+                let _ = write!(stream, "HTTP/1.1 400 Bad Request\r\n{head}\r\n\r\n{body}");
+            }
+        });
+        let error = BucketStore::open(tempdir().unwrap().path(), &options).err().unwrap();
+        assert_eq!(error.is_unavailable(), is_outage, "{code}: {error}");
     }
 }
 
