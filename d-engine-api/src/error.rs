@@ -249,6 +249,12 @@ impl ClientError {
         kinds.clone().all(crate::FailureKind::is_about_certificates).then(|| kinds.next())?
     }
 
+    /// Returns whether a request had no effect because a disk is full. The released protocol carries that only as text.
+    #[doc(hidden)]
+    pub fn is_for_lack_of_space(&self) -> bool {
+        matches!(self, Self::Unavailable { why } if crate::FailureKind::of_text(why) == crate::FailureKind::DiskFull)
+    }
+
     /// Creates a `Rejected` error with [`Reason::Malformed`].
     pub fn malformed(why: impl Into<String>) -> Self {
         Self::Rejected { why: Reason::Malformed { why: why.into() } }

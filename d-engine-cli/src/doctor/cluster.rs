@@ -139,7 +139,7 @@ fn how_to_free_space(node: &NodeView) -> &'static str {
     // An old version reports no name.
     match node.report.as_ref().map_or("", |report| &report.names.state_machine) {
         "" | d_engine::state_machine::KEY_VALUE_MACHINE => {
-            "free up disk space: enlarge the volume, delete other files, or delete keys and compact the history"
+            "free up disk space: enlarge the volume, delete other files, or, if that can free enough, delete keys and compact the history"
         }
         _ => {
             "free up disk space: enlarge the volume, delete other files, or delete data with the state machine's own commands"

@@ -609,6 +609,7 @@ impl ClientInner {
     {
         let mut search = Search::new(may_forward);
         search.note(connection.address(), &error);
+        let refused_until = half_way_to(deadline).max(deadline.checked_sub(LAST_WRITE_TIME).unwrap_or(deadline));
         while !matches!(error, ClientError::Rejected { .. }) && !search.is_refused_by_tls(self.endpoints.len()) {
             let step = search.next_step(&error, self.endpoints.len());
             connection = match step.next {
@@ -622,7 +623,8 @@ impl ClientInner {
                     leader.unwrap_or(connection)
                 }
             };
-            if matches!(error, ClientError::Unknown) || Instant::now() + step.pause >= deadline {
+            let until = if error.is_for_lack_of_space() { refused_until } else { deadline };
+            if matches!(error, ClientError::Unknown) || Instant::now() + step.pause >= until {
                 break;
             }
             if !step.pause.is_zero() {
@@ -722,6 +724,8 @@ impl fmt::Debug for Client {
 
 /// Longest time for one call.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+/// The time that is left to the last retry on a full disk. If that one timed out, the refusal would become an unknown outcome.
+const LAST_WRITE_TIME: Duration = Duration::from_secs(2);
 /// Connections to nodes that are no endpoints, at most.
 const OTHERS_MAX: usize = 64;
 

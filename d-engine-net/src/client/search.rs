@@ -56,6 +56,12 @@ impl Search {
     /// Adds the other nodes' causes to the last error. That one may only say that a node is down, while another node has
     /// reported that the quorum is lost. Each added cause starts with `; at `, where the CLI splits the message.
     pub(super) fn explain(self, last: ClientError) -> ClientError {
+        // That is the leader's response, which the other nodes only pass on.
+        if last.is_for_lack_of_space()
+            && self.errors.iter().all(|(_, error)| !matches!(error, ClientError::Unavailable { .. }) || *error == last)
+        {
+            return last;
+        }
         let ClientError::Unavailable { mut why } = last else { return last };
         for (address, error) in self.errors.into_iter().rev().skip(1).take(CAUSES_MAX) {
             let cause = if let ClientError::Unavailable { why } = error { why } else { error.to_string() };

@@ -238,7 +238,8 @@ impl Applier {
 
     fn tick(&mut self, events: &EventLoop) {
         if self.clock.maybe_tick(self.failed.is_none().then_some(&*self.machine), events) {
-            self.reclaim.tick(&mut self.snapshots);
+            let room = self.view.as_ref().map(|view| view.space.room()).unwrap_or_default();
+            self.reclaim.tick(&mut self.snapshots, room.level);
             if let Some(view) = self.view.as_ref().filter(|_| self.failed.is_none()) {
                 self.reclaim.tick_custom(&mut self.snapshots, &view.space);
             }

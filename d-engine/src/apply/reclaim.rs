@@ -1,5 +1,7 @@
 //! Returns the memory that a store's cache has freed, and memory and disk space after the state has shrunk, also on an idle node.
 //!
+//! A store on disk is also asked when space runs low, and after any deletion during a shortage, because its files may have unused space.
+//!
 //! A store can also report that it has grown while the state has not. It is then asked to shrink once the writes have calmed down.
 //!
 //! A custom state machine does not report its size, so [`deletions`] watches its commands during a shortage of disk space.
@@ -10,12 +12,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
+use d_engine_core::space::LARGE_JOB_BYTES;
 use d_engine_core::{Entry, StateMachine, release_free_memory};
 
 use super::machine::described_as_adding;
 use super::snapshots::Snapshots;
 use super::trimmer::CacheTrimmer;
 use crate::damage::is_disk_full;
+use crate::space::level::Level;
 use crate::space::state::Space;
 use crate::util::threads::spawn;
 use deletions::{Deletions, Evidence, Pressure};
@@ -44,6 +48,7 @@ pub(super) struct Reclaim {
     due_in: Option<u32>,
     retry_ticks: u32,
     lull: Lull,
+    scarcity: Scarcity,
     /// A snapshot follows the release in progress. An earlier one could keep the store's old files alive.
     wants_snapshot: bool,
 }
@@ -73,11 +78,12 @@ impl Reclaim {
             due_in: (!is_custom).then_some(TICKS_PER_CHECK),
             retry_ticks: TICKS_PER_CHECK,
             lull: Lull::default(),
+            scarcity: Scarcity::default(),
             wants_snapshot: false,
         }
     }
 
-    pub(super) fn tick(&mut self, snapshots: &mut Snapshots) {
+    pub(super) fn tick(&mut self, snapshots: &mut Snapshots, level: Level) {
         let Some(counts) = snapshots.machine.key_value_counts() else { return };
         self.sizes.is_on_disk = counts.memory_bytes.is_none();
         if self.sizes.is_on_disk && self.sizes.peak >= BYTES_MIN {
@@ -94,6 +100,10 @@ impl Reclaim {
         };
         let is_busy = self.releasing.is_some() || snapshots.is_building();
         self.due_in = self.due_in.map(|ticks| ticks.saturating_sub(1));
+        if self.sizes.is_on_disk && self.scarcity.tick(level, bytes) {
+            // Further deletions can gather meanwhile.
+            self.due_in = Some(self.due_in.unwrap_or(u32::MAX).min(TICKS_PER_CHECK / 2));
+        }
         let is_lull = self.lull.tick(self.releasing.is_some(), counts.revision);
         match self.sizes.observe(bytes, is_busy) {
             Step::Nothing if self.due_in == Some(0) && !is_busy => self.release(snapshots, Cause::Due),
@@ -232,11 +242,29 @@ impl Drop for Reclaim {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cause {
     Shrunk,
-    /// The state may have shrunk unobserved, or an attempt has failed.
+    /// The state may have shrunk unobserved, space is scarce, or an attempt has failed.
     Due,
     Bloat,
     /// A custom state machine may hold deleted data, and a disk is short of space.
     Shortage,
+}
+
+/// Notices when any unused space in a store's files is worth returning.
+#[derive(Default)]
+struct Scarcity {
+    level: Option<Level>,
+    /// The largest size of the data since the store was last asked.
+    peak: u64,
+}
+
+impl Scarcity {
+    /// Returns whether the level has just fallen, or data has been deleted during a shortage.
+    fn tick(&mut self, level: Level, bytes: u64) -> bool {
+        let has_fallen = self.level.replace(level).is_some_and(|before| level < before);
+        let is_due = has_fallen || level == Level::Short && self.peak >= bytes + LARGE_JOB_BYTES;
+        self.peak = if is_due { bytes } else { self.peak.max(bytes) };
+        is_due
+    }
 }
 
 /// Finds a good time to shrink a bloated store.
@@ -350,6 +378,16 @@ mod tests {
         assert_eq!(ticks_until_lull(0, 50), Some(1));
         assert_eq!(ticks_until_lull(0, 500), None);
         assert_eq!(ticks_until_lull(100, 50), Some(5_000));
+    }
+
+    #[test]
+    fn a_store_is_asked_when_space_runs_low_and_after_deletions_during_a_shortage() {
+        use Level::{Ample, Short, Tight};
+        let mut scarcity = Scarcity::default();
+        let ticks =
+            [(Ample, 90), (Ample, 80), (Tight, 80), (Tight, 70), (Short, 70), (Short, 70), (Short, 68), (Tight, 68)];
+        let found = ticks.map(|(level, mib)| scarcity.tick(level, mib << 20));
+        assert_eq!(found, [false, false, true, false, true, false, true, false]);
     }
 
     #[test]

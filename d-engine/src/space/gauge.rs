@@ -1,14 +1,16 @@
 //! Measures the volumes of a data directory, and holds the reserve until a write needs it.
 
 use std::io::ErrorKind;
+use std::path::PathBuf;
 
 use d_engine_core::directory::OpenDirectory;
 use d_engine_core::space::{Margins, Volume};
 
 use super::level::{Level, Room};
+use super::remedy::Shortfall;
 use super::reserve;
-use crate::file_names::{KV, LOG, STATE};
-use crate::util::fs::device;
+use crate::file_names::{KV, LOG, SNAPSHOTS, STATE};
+use crate::util::fs::{device, size_on_disk};
 
 /// The subdirectories that may be volumes of their own. A full volume of snapshots holds back only the jobs that write to it.
 const STORES: [&str; 3] = [LOG, KV, STATE];
@@ -17,6 +19,8 @@ pub(crate) struct Gauge {
     dir: OpenDirectory,
     is_data_on_disk: bool,
     room: Room,
+    /// The directory whose volume has the least room, and that volume. Its free space includes the reserve.
+    fullest: Option<(PathBuf, Volume)>,
     /// False once the file system has turned out not to support a reserve.
     can_reserve: bool,
 }
@@ -24,7 +28,7 @@ pub(crate) struct Gauge {
 impl Gauge {
     /// `room` is the latest measurement.
     pub(crate) fn new(dir: OpenDirectory, is_data_on_disk: bool, room: Room) -> Self {
-        Self { dir, is_data_on_disk, room, can_reserve: true }
+        Self { dir, is_data_on_disk, room, fullest: None, can_reserve: true }
     }
 
     pub(crate) fn room(&self) -> Room {
@@ -38,16 +42,16 @@ impl Gauge {
         let margins = Margins::on(volume, self.is_data_on_disk);
         let held = reserve::held(&self.dir);
         let was_short = self.room.level == Level::Short;
-        let own = Room::within(margins, volume.free.saturating_add(held), was_short);
-        let stores = STORES.map(|name| root.join(name));
-        let mounted = stores.iter().filter(|path| device(path).is_some_and(|it| Some(it) != device(&root)));
-        let others = mounted.filter_map(|path| Volume::of(path));
-        let others =
-            others.map(|volume| Room::within(Margins::on(volume, self.is_data_on_disk), volume.free, was_short));
-        self.room = others
-            .chain([own])
-            .min_by_key(|room| (room.level, room.spare, room.for_entries, !room.is_critical))
-            .unwrap_or(own);
+        let room_on = |volume: Volume| Room::within(Margins::on(volume, self.is_data_on_disk), volume.free, was_short);
+        let own = (root.clone(), Volume { free: volume.free.saturating_add(held), ..volume });
+        let stores = STORES.into_iter().map(|name| root.join(name));
+        let mounted = stores.filter(|path| device(path).is_some_and(|it| Some(it) != device(&root)));
+        let others = mounted.filter_map(|path| Volume::of(&path).map(|volume| (path, volume)));
+        self.fullest = others.chain([own]).min_by_key(|(_, volume)| {
+            let room = room_on(*volume);
+            (room.level, room.spare, room.for_entries, !room.is_critical)
+        });
+        self.room = self.fullest.as_ref().map_or(self.room, |(_, volume)| room_on(*volume));
         if is_blocked || self.room.level != Level::Short && held < margins.reserve && !self.reserve(margins.reserve) {
             self.room.level = Level::Short;
             self.room.spare = 0;
@@ -56,6 +60,19 @@ impl Gauge {
         if is_blocked && held > 0 {
             reserve::release(&self.dir);
         }
+    }
+
+    /// Measures the node's files on the volume that is short. Returns `None` if the free space does not explain the shortage.
+    pub(crate) fn shortfall(&self) -> Option<Shortfall> {
+        let (path, volume) = self.fullest.as_ref().filter(|_| self.room.missing > 0)?;
+        let root = self.dir.locate(self.dir.path()).ok()?;
+        let size = |name: &str| {
+            let dir = root.join(name);
+            if device(&dir) == device(path) { size_on_disk(&dir) } else { 0 }
+        };
+        let store = size(KV);
+        let files = store + size(LOG) + size(STATE) + size(SNAPSHOTS);
+        Some(Shortfall { missing: self.room.missing, available: volume.free, floor: volume.floor(), files, store })
     }
 
     /// Tries to hold the reserve. Returns false if there is no space for it.
@@ -75,7 +92,7 @@ impl Gauge {
 /// Whether a node that has yet to start is short of space.
 pub(crate) fn is_short_of_space(dir: OpenDirectory, is_data_on_disk: bool) -> bool {
     // Without a reserve to allocate, measuring changes nothing on disk.
-    let mut gauge = Gauge { dir, is_data_on_disk, room: Room::default(), can_reserve: false };
+    let mut gauge = Gauge { dir, is_data_on_disk, room: Room::default(), fullest: None, can_reserve: false };
     gauge.measure(false);
     gauge.room.level == Level::Short
 }

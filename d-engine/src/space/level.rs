@@ -9,6 +9,8 @@ pub(crate) struct Room {
     /// The bytes that can be written before the shortage begins.
     pub(crate) spare: u64,
     pub(crate) headroom: u64,
+    /// The bytes that must be freed to end a shortage.
+    pub(crate) missing: u64,
     /// The bytes that a follower can fill with new data. The reserve and half of the headroom are kept for the leader's snapshot.
     pub(crate) for_entries: u64,
     /// Whether the headroom and a part of the reserve are used up. The rest lets a store write a deletion and a small snapshot.
@@ -19,19 +21,35 @@ impl Room {
     /// Judges `available` bytes, which include the reserve. A shortage ends only with some slack, so that it does not come and go.
     pub(crate) fn within(margins: Margins, available: u64, was_short: bool) -> Self {
         let spare = margins.spare(available);
+        let slack = margins.headroom / 8;
+        let missing = (margins.headroom + margins.reserve + slack).saturating_sub(available);
         let level = match () {
-            () if spare == 0 || was_short && spare < margins.headroom / 8 => Level::Short,
+            () if spare == 0 || was_short && spare < slack => Level::Short,
             () if spare < margins.headroom => Level::Tight,
             () => Level::Ample,
         };
         let for_entries = available.saturating_sub(margins.reserve + margins.headroom / 2);
-        Self { level, spare, headroom: margins.headroom, for_entries, is_critical: available < margins.reserve / 4 * 3 }
+        Self {
+            level,
+            spare,
+            headroom: margins.headroom,
+            missing,
+            for_entries,
+            is_critical: available < margins.reserve / 4 * 3,
+        }
     }
 }
 
 impl Default for Room {
     fn default() -> Self {
-        Self { level: Level::Ample, spare: u64::MAX, headroom: 0, for_entries: u64::MAX, is_critical: false }
+        Self {
+            level: Level::Ample,
+            spare: u64::MAX,
+            headroom: 0,
+            missing: 0,
+            for_entries: u64::MAX,
+            is_critical: false,
+        }
     }
 }
 
@@ -73,5 +91,6 @@ mod tests {
             [Level::Ample, Level::Tight, Level::Tight, Level::Short]
         );
         assert_eq!([319, 320].map(|mib| level(mib, true)), [Level::Short, Level::Tight]);
+        assert_eq!(Room::within(margins(100_000, false), 200 * MIB, true).missing, 120 * MIB);
     }
 }

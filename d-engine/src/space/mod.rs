@@ -7,7 +7,7 @@
 //! | `Short` | Hands over if it can. Rejects writes that add data, and serves reads and deletes | Defers entries that add data once half of the headroom is used, unless the leader needs it ([`intake`]) | The same. The spare snapshot is removed, and the [`reserve`] is released for a snapshot |
 //!
 //! A custom state machine says which commands add data. Those that it does not describe count as such once the margin is critical.
-//! `apply/reclaim.rs` asks it to free the space of deleted data.
+//! `apply/reclaim.rs` asks it to free the space of deleted data. [`remedy`] tells the operator how much to free or delete.
 //!
 //! The tasks that measure and act are in `node_core/tasks/space.rs` and its folder. They are separate because each may wait for
 //! something else: a disk, a snapshot or a peer. `node_core/requests/write_checks.rs` rejects the writes.
@@ -18,6 +18,7 @@ pub(crate) mod gauge;
 pub(crate) mod intake;
 pub(crate) mod level;
 pub(crate) mod log_sizes;
+pub(crate) mod remedy;
 pub(crate) mod reserve;
 pub(crate) mod state;
 #[cfg(feature = "server")]

@@ -8,6 +8,7 @@ use d_engine_core::LogId;
 use d_engine_raft::NodeId;
 
 use crate::space::level::{Level, Room};
+use crate::space::remedy::Remedy;
 use crate::util::sync::lock;
 
 /// A leader repeats its offer of a snapshot, or a deferred entry, well within this time.
@@ -27,6 +28,8 @@ pub(crate) struct Space {
 #[derive(Default)]
 struct State {
     room: Room,
+    /// What ends this node's shortage.
+    remedy: Option<Remedy>,
     /// The other voters that are short of space, if this node leads and has no quorum without them.
     needed_voters: Vec<NodeId>,
     /// The part of [`UNDESCRIBED_BYTES_MAX`] that is used.
@@ -56,6 +59,15 @@ impl Space {
 
     pub(crate) fn set_room(&self, room: Room) {
         self.update(|state| state.room = room);
+    }
+
+    pub(crate) fn remedy(&self) -> Option<Remedy> {
+        lock(&self.state).remedy
+    }
+
+    pub(crate) fn set_remedy(&self, remedy: Option<Remedy>) {
+        let mut state = lock(&self.state);
+        state.remedy = remedy.map(|new| state.remedy.filter(|old| old.is_close_to(new)).unwrap_or(new));
     }
 
     pub(crate) fn set_needed_voters(&self, voters: Vec<NodeId>) {

@@ -16,7 +16,7 @@ use d_engine_raft::{Input, Message, NodeId};
 use tokio::time::Instant;
 
 use super::deposed::unless_deposed;
-use super::{Attempt, Transport, attempt, write_attempt};
+use super::{Attempt, Transport, attempt};
 use crate::event_loop::EventLoop;
 use crate::util::sync::{read_lock, write_lock};
 use crate::util::trace;
@@ -207,7 +207,7 @@ impl Transport for InProcess {
 
     async fn propose(&self, leader: NodeId, command: Bytes, _deadline: Instant) -> Result<Attempt<Reply>> {
         match self.router.reach(self.node, leader) {
-            Some(node) => write_attempt(unless_deposed(&self.view, leader, node.propose(command, true)).await),
+            Some(node) => attempt(unless_deposed(&self.view, leader, node.propose(command, true)).await),
             None => Ok(Attempt::NotLeader),
         }
     }

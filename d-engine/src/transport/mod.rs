@@ -16,7 +16,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use d_engine_api::metrics::Reporter;
 use d_engine_api::{
-    ClientError, DuplicateReport, FailureKind, NodeReport, NodeService, NodeStatus, Operated, Operation, Reply, Result,
+    ClientError, DuplicateReport, NodeReport, NodeService, NodeStatus, Operated, Operation, Reply, Result,
     SnapshotAnswer, SnapshotOffer, WatchStream,
 };
 use d_engine_core::Member;
@@ -156,20 +156,12 @@ pub(crate) struct Alone;
 
 impl Transport for Alone {}
 
-/// Like [`attempt`], but keeps a refusal for lack of space, which the caller may have to report.
-fn write_attempt(answer: Result<Reply>) -> Result<Attempt<Reply>> {
-    if answer.as_ref().is_err_and(is_refusal_for_space) { answer.map(Attempt::Done) } else { attempt(answer) }
-}
-
-/// Whether a write had no effect because a disk is full. The released protocol carries that only as text.
-pub(crate) fn is_refusal_for_space(error: &ClientError) -> bool {
-    matches!(error, ClientError::Unavailable { why } if FailureKind::of_text(why) == FailureKind::DiskFull)
-}
-
 /// What a call that was passed on came to.
 fn attempt<T>(answer: Result<T>) -> Result<Attempt<T>> {
     match answer {
         Ok(done) => Ok(Attempt::Done(done)),
+        // Retrying here until the deadline would leave the caller with an unknown outcome.
+        Err(error) if error.is_for_lack_of_space() => Err(error),
         // Certainly without effect there.
         Err(ClientError::NotLeader { .. } | ClientError::Unavailable { .. } | ClientError::ShuttingDown) => {
             Ok(Attempt::NotLeader)

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use super::connector::Connector;
 use super::deposed::unless_deposed;
-use super::{Attempt, Transport, attempt, write_attempt};
+use super::{Attempt, Transport, attempt};
 use crate::NodeConfig;
 use crate::event_loop::EventLoop;
 use crate::util::sync::lock;
@@ -217,7 +217,7 @@ impl Transport for Tcp {
 
     async fn propose(&self, leader: NodeId, command: Bytes, deadline: Instant) -> Result<Attempt<Reply>> {
         let Some(connection) = self.verified(leader) else { return Ok(Attempt::NotLeader) };
-        write_attempt(unless_deposed(&self.view, leader, connection.propose(command, true, deadline)).await)
+        attempt(unless_deposed(&self.view, leader, connection.propose(command, true, deadline)).await)
     }
 
     async fn read(&self, leader: NodeId, query: Bytes, deadline: Instant) -> Option<Reply> {

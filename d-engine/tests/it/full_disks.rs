@@ -201,7 +201,10 @@ async fn a_leader_that_is_short_of_space_hands_over_and_a_short_quorum_accepts_o
             break refusal;
         }
     };
-    assert_refused(refusal);
+    assert_refused(refusal.clone());
+    for node in &nodes {
+        assert_eq!(node.put("key", "value").await.unwrap_err(), *refusal.as_ref().unwrap_err());
+    }
     nodes[0].delete("key").await.unwrap();
     fs::remove_file(filler).unwrap();
     eventually(|| nodes[leader].put("key", "value")).await;

@@ -234,6 +234,40 @@ async fn deleting_a_third_ends_a_shortage_if_one_copy_of_the_rest_fits() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn deleting_a_third_ends_a_shortage_on_redb_although_no_copy_of_the_rest_fits() {
+    // Large values whose pages become free, and small ones that share their pages with the others.
+    for (value_bytes, is_scattered) in [(1_000_000, false), (1_000, true)] {
+        let Some(disk) = disk() else { return };
+        let mut config = NodeConfig::for_dir(disk.dir());
+        (config.snapshot.checkpoints, config.snapshot.bytes) = (true, 4 * MIB as u64);
+        config.storage.segment_bytes_max = 4 * MIB as u64;
+        let node = ready(builder(config).backend::<d_engine_redb::Redb>()).await;
+        let reserve = reserve_bytes(&disk);
+        let keys = Vec::from_iter((0..90_000_000 / value_bytes).map(|number| format!("{number:06}")));
+        let value = Bytes::from(vec![7; value_bytes]);
+        for keys in keys.chunks((1_000_000 / value_bytes).min(100)) {
+            let puts = || keys.iter().map(|key| Put::new(key.clone(), value.clone()));
+            eventually(|| node.txn(puts().fold(Txn::new(), Txn::then))).await;
+        }
+        eventually(|| node.snapshot()).await;
+        fill(&disk, &node, reserve, 0).await;
+        let advice = node.status().failure.unwrap();
+        assert!(advice.contains("or delete at least"), "{advice}");
+
+        let third = Vec::from_iter(keys.iter().step_by(if is_scattered { 3 } else { 1 }).take(keys.len() / 3));
+        for keys in third.chunks(100) {
+            let deletes = || keys.iter().map(|key| Delete::key((*key).clone()));
+            eventually(|| node.txn(deletes().fold(Txn::new(), Txn::then))).await;
+        }
+        let store = disk.dir().join("kv/store");
+        until("the file has shrunk", || 512 * store.metadata().unwrap().blocks() < 90_000_000).await;
+        eventually(|| node.put("new", "value")).await;
+        assert_eq!(node.digest().await.unwrap().keys, (keys.len() - third.len() + 1) as u64);
+        node.shutdown().await.unwrap();
+    }
+}
+
 /// Records how many snapshots exist, complete or not, when the store is first flushed.
 struct FirstFlush {
     snapshots: PathBuf,

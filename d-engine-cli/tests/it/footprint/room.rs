@@ -2,6 +2,7 @@
 
 #![expect(clippy::print_stdout, reason = "the output of a failed test shows the earlier steps")]
 
+mod refusal;
 #[cfg(feature = "sled")]
 mod spill;
 

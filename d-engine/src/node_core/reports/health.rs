@@ -11,13 +11,16 @@ impl NodeCore {
     pub(crate) fn readiness(&self) -> Result<(), String> {
         // Asked twice, because a node without a leader does not know that it is behind, and one may come or go in between.
         let before = self.catching_up();
+        // The same applies to the figures in this text.
+        let shortage = self.space_shortage();
         let (mut status, kind) = self.status_and_kind();
         let catching_up = self.catching_up().or(before);
         // Equal disks run short together, and a load balancer must still route the reads, and the deletes that make room.
         // That does not apply to a follower that has no room for entries which the others have committed.
         let lacks_committed = |index: u64| status.last < index && index <= self.view.status().cluster_commit;
         let is_left_behind = self.view.space.deferred_entry().is_some_and(lacks_committed);
-        status.failure.take_if(|failure| !is_left_behind && self.space_shortage().as_ref() == Some(failure));
+        let shortages = [shortage, self.space_shortage()];
+        status.failure.take_if(|failure| !is_left_behind && shortages.iter().flatten().any(|why| why == failure));
         let status = status.into_public(kind);
         // A node that ends takes no more calls, while its status stays as it was.
         if !self.events.takes_calls() && status.failure.is_none() {

@@ -1,5 +1,7 @@
 //! Submits a write on the leader, or forwards it from a follower.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use d_engine_api::admission::{Forward, check_write};
 use d_engine_api::{ClientError, FailureKind, Reason, Reply, Result, Trace, Traced};
@@ -11,8 +13,11 @@ use crate::event_loop::{Applied, Kind, NotAccepted, Permit, Refusal};
 use crate::metrics::Failure;
 use crate::node_core::NodeCore;
 use crate::node_core::requests::outcome::outcome_of_write;
-use crate::transport::{Attempt, is_refusal_for_space};
+use crate::transport::Attempt;
 use crate::util::{spans, trace};
+
+/// How long a follower retries a write while a leader that is short of space hands over.
+const HANDOVER_TIME: Duration = Duration::from_secs(1);
 
 impl NodeCore {
     /// Proposes a command for any state machine. Its sender may be a newer version, or a third-party client.
@@ -72,8 +77,8 @@ impl NodeCore {
                 self.wait_until_loaded().await?;
             }
             let mut is_in_doubt = false;
+            let mut refused_at = None;
             let error = loop {
-                let mut refusal = None;
                 match self.view.leader() {
                     Some(leader) if leader != self.id() && forward == Forward::ToLeader => {
                         if let Err(error) = self.check_reaches(leader) {
@@ -94,8 +99,14 @@ impl NodeCore {
                                 return Ok(reply);
                             }
                             Ok(Attempt::NotLeader) => {}
-                            // That leader may be about to hand over to a node with room.
-                            Err(error) if is_refusal_for_space(&error) => refusal = Some(Box::new(error)),
+                            Err(error) if self.expects_handover(leader, &error) => {
+                                let now = Instant::now();
+                                if now >= *refused_at.get_or_insert(now) + HANDOVER_TIME
+                                    || now + HANDOVER_TIME >= deadline
+                                {
+                                    break error;
+                                }
+                            }
                             Err(ClientError::Unknown) if self.is_keep_alive(&command) => is_in_doubt = true,
                             Err(error) => break error,
                         }
@@ -140,7 +151,7 @@ impl NodeCore {
                 }
                 // Boxed, or the future of every call would carry the room for its timer.
                 if let Err(error) = Box::pin(self.wait_for_leader(deadline)).await {
-                    break refusal.map_or(error, |refusal| *refusal);
+                    break error;
                 }
             };
             // Once an attempt may have been applied, no later error may claim that the write had no effect.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use d_engine_api::{ClientError, FailureKind, Result};
 use d_engine_core::command::{KvDelete, KvOp};
 use d_engine_core::{KvCommand, KvRequest, StoreLimits};
+use d_engine_raft::NodeId;
 
 use super::history_reservation::{Reservation, has_op};
 use super::quota::adds_data;
@@ -64,7 +65,8 @@ impl NodeCore {
         let Ok(request) = KvRequest::decode_bytes(command.clone()) else { return Ok(()) };
         let advice = if adds_data(&request) {
             "Reads, deletes and compaction are still served, and writes will resume automatically once there is room. \
-             Deleted data frees its space after the history is compacted, if a copy of the remaining data fits; otherwise, delete more"
+             Before you delete, run `d-engine doctor`, which says how much is needed. Deleted data frees its space after the history is \
+             compacted"
                 .to_owned()
         } else if deletes_keys(&request.command)
             && let Some(counts) = self.call_machine(|machine| machine.key_value_counts())?
@@ -110,6 +112,13 @@ impl NodeCore {
         ))
     }
 
+    /// Whether a refusal names only the `leader`, so that it is about to hand over to a voter with room, such as this node.
+    pub(crate) fn expects_handover(&self, leader: NodeId, refusal: &ClientError) -> bool {
+        // The released protocol carries the nodes only as text.
+        self.view.space.room().level != Level::Short
+            && matches!(refusal, ClientError::Unavailable { why } if why.contains(&format!(" on node {leader})")))
+    }
+
     /// Returns a function that recognises the commands that add data.
     pub(crate) fn data_classifier(&self) -> Classifier {
         let machine = Arc::clone(&self.machine);
@@ -150,11 +159,9 @@ impl NodeCore {
     /// Describes this node's own shortage of space, if it has one. The node still votes and applies entries.
     pub(crate) fn space_shortage(&self) -> Option<String> {
         (self.view.space.room().level == Level::Short).then(|| {
-            format!(
-                "{} for more data, because the disk is nearly full; free space, enlarge the volume or delete {}",
-                FailureKind::NO_SPACE_LEFT,
-                if self.is_known_to_speak_key_value() { "keys" } else { "data" }
-            )
+            let remedy = self.view.space.remedy().map(|remedy| remedy.to_string());
+            let remedy = remedy.as_deref().unwrap_or("free space, enlarge the volume or delete data");
+            format!("{} for more data, because the disk is nearly full; {remedy}", FailureKind::NO_SPACE_LEFT)
         })
     }
 }

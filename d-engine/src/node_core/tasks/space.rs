@@ -6,7 +6,7 @@ pub(super) mod quorum;
 pub(super) mod relief;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use d_engine_api::FailureKind;
 use d_engine_core::directory::OpenDirectory;
@@ -16,11 +16,14 @@ use crate::node_core::NodeCore;
 use crate::node_core::tasks::{Rounds, running};
 use crate::space::gauge::Gauge;
 use crate::space::level::{Level, Room};
+use crate::space::remedy::Remedy;
 use crate::util::threads::spawn_blocking;
 
 /// The interval between two measurements while there is ample space. The headroom lasts for several at any write rate.
 const INTERVAL: Duration = Duration::from_millis(250);
 const SHORT_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval between two measurements of the node's files during a shortage.
+const REMEDY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Takes the first measurement. It must precede the replay of the log, whose deletions could otherwise fill the disk.
 pub(crate) fn measure_space(node: &NodeCore, dir: OpenDirectory) {
@@ -35,16 +38,27 @@ pub(super) fn watch(node: &Arc<NodeCore>, dir: OpenDirectory) -> impl Future<Out
     let rounds = Rounds::of(node);
     async move {
         let interval = |room: Room| if room.level == Level::Ample { INTERVAL } else { SHORT_INTERVAL };
+        let mut remedy_due = Instant::now();
         while let Some(node) = rounds.after(interval(gauge.room())).await {
             let is_blocked = node.events.shortage() == FailureKind::DiskFull && node.view.status().full.is_some();
+            let machine = Arc::clone(&node.machine);
             drop(node);
             let measure = move || {
+                let was_short = gauge.room().level == Level::Short;
                 gauge.measure(is_blocked);
-                gauge
+                let is_due = gauge.room().level == Level::Short && (!was_short || Instant::now() >= remedy_due);
+                let remedy = is_due.then(|| Some(Remedy::of(gauge.shortfall()?, &*machine.share()?)));
+                (gauge, remedy)
             };
             // An error means that the runtime is shutting down.
-            let (Ok(measured), Some(node)) = (spawn_blocking(measure).await, running(&rounds.node)) else { return };
+            let (Ok((measured, remedy)), Some(node)) = (spawn_blocking(measure).await, running(&rounds.node)) else {
+                return;
+            };
             gauge = measured;
+            if let Some(remedy) = remedy {
+                node.view.space.set_remedy(remedy);
+                remedy_due = Instant::now() + REMEDY_INTERVAL;
+            }
             node.note_room(gauge.room());
         }
     }
