@@ -8,7 +8,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, RwLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use d_engine_core::{Direction, Error, KeyRange, Result, WriteBatch};
+use d_engine_core::{Error, Result, WriteBatch};
 
 use crate::bloat::Bloat;
 use crate::changed::Changed;
@@ -77,7 +77,7 @@ impl Commits {
         }
         // The space is checked before the batch is added, so that a full disk leaves the store unchanged.
         if writer.state.running.is_none() && writer.state.exclusive_waiters == 0 && self.fullness() >= 1.0 {
-            match writer.freeze() {
+            match writer.freeze_in_steps() {
                 Ok(_) => {
                     self.directory.pauses.allow(true);
                     self.commit_in_background(&mut writer);
@@ -119,7 +119,7 @@ impl Commits {
         while writer.state.completed < needed {
             writer = if writer.state.running.is_some() {
                 writer.wait(Duration::MAX)?
-            } else if writer.freeze()? {
+            } else if writer.freeze_in_steps()? {
                 drop(writer);
                 self.commit_frozen();
                 self.writer()?
@@ -202,7 +202,7 @@ pub(crate) struct Writer<'a> {
 impl Writer<'_> {
     /// Makes the recent writes durable on this thread.
     pub(crate) fn commit(&mut self) -> Result<()> {
-        if self.freeze()? {
+        if self.freeze_in_steps()? {
             self.finish(apply_frozen(&self.commits.current()));
         }
         self.check()
@@ -216,7 +216,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Like [`advance`](Self::advance) for a tree with the same contents as the current one. The recent writes stay on top of it.
+    /// Like [`advance`](Self::advance) for a tree that differs from the current one only by recent writes. They stay on top of it.
     pub(crate) fn rebase(&mut self, tree: Result<Tree>) -> Result<()> {
         assert!(self.state.running.is_none(), "the writes of a commit in progress would be lost");
         let tree = tree.inspect_err(|error| self.state.failure = Some(error.to_string()))?;
@@ -227,6 +227,23 @@ impl Writer<'_> {
     /// The keys that have been written since this was set. It becomes `None` if they are too many.
     pub(crate) fn changed(&mut self) -> &mut Option<Changed> {
         &mut self.state.changed
+    }
+
+    /// Like [`freeze`](Self::freeze), but first commits the oldest batches on this thread if there is no room for all of them.
+    /// Each step needs less than its estimate, and reuses the pages that earlier ones have freed.
+    fn freeze_in_steps(&mut self) -> Result<bool> {
+        loop {
+            let refusal = match self.freeze() {
+                Err(refusal @ Error::NoSpace { .. }) => refusal,
+                frozen => return frozen,
+            };
+            let layers = self.commits.current();
+            let room = self.commits.directory.room_for_commit();
+            let Some(batch) = unpoisoned(layers.recent.read()).prefix_within(room) else { return Err(refusal) };
+            let changes = unpoisoned(layers.recent.read()).changes_until(batch);
+            self.rebase(layers.tree.apply(&changes))?;
+            unpoisoned(layers.recent.write()).note_committed(batch);
+        }
     }
 
     /// Begins a commit, and returns false if there is nothing to commit.
@@ -290,7 +307,7 @@ impl Writer<'_> {
 
 fn apply_frozen(layers: &Layers) -> Result<Tree> {
     let frozen = layers.frozen.as_ref().expect("a commit freezes its writes first");
-    let changes = unpoisoned(frozen.read()).scan(KeyRange::ALL, usize::MAX, Direction::Forward, u64::MAX);
+    let changes = unpoisoned(frozen.read()).changes_until(u64::MAX);
     // Other threads wait for the outcome.
     catch_unwind(AssertUnwindSafe(|| layers.tree.apply(&changes))).unwrap_or_else(|_| Err(panicked()))
 }

@@ -141,6 +141,11 @@ impl Directory {
         Need::Write(bytes + RESERVE_BYTES).check("writing to the store", self.volume(), &self.path)
     }
 
+    /// The most bytes for which [`check_space`](Self::check_space) succeeds.
+    pub(crate) fn room_for_commit(&self) -> u64 {
+        self.volume().map_or(u64::MAX, |volume| volume.free.saturating_sub(RESERVE_BYTES))
+    }
+
     /// Returns `NoSpace` unless a copy of `bytes` fits next to the store.
     pub(crate) fn admit_reclaim(&self, bytes: u64) -> Result<()> {
         let need = Need::Reclaim { bytes, kept_free: RESERVE_BYTES };

@@ -29,6 +29,8 @@ pub(crate) struct Recent {
     /// The versions of each key, oldest first, with the number of the batch that wrote them.
     versions: BTreeMap<Bytes, Vec<(u64, Option<Bytes>)>>,
     batches: u64,
+    /// The batches up to this one are already in the tree below, because there was no room to commit all of them at once.
+    committed: u64,
     bytes: usize,
     skipped: AtomicUsize,
     has_ample_space: bool,
@@ -83,14 +85,41 @@ impl Recent {
         self.versions.len() >= 4 * KEYS_MAX || self.bytes >= 4 * BYTES_MAX
     }
 
-    /// Estimates the space that a commit needs. It writes only the latest version of each key. redb rounds pages up to a power of two,
-    /// and each put can split a page. A delete copies at most one, and the space that a commit leaves free covers the difference.
+    /// Estimates the space that a commit needs. It writes only the latest version of each key.
     pub(crate) fn disk_bytes(&self) -> u64 {
-        let bytes = |(key, versions): (&Bytes, &Vec<(u64, Option<Bytes>)>)| match versions.last() {
-            Some((_, Some(value))) => 2 * (key.len() + value.len() + OVERHEAD_BYTES + PAGE),
-            _ => PAGE / 2,
-        };
-        self.versions.iter().map(bytes).sum::<usize>() as u64
+        self.uncommitted(u64::MAX).map(|(key, value)| disk_bytes_of(key, value.as_ref())).sum()
+    }
+
+    /// Returns the last batch of the longest uncommitted prefix that needs at most `room` bytes, unless that is empty.
+    pub(crate) fn prefix_within(&self, room: u64) -> Option<u64> {
+        let mut costs = BTreeMap::<u64, u64>::new();
+        for (key, versions) in &self.versions {
+            for (batch, value) in versions.iter().filter(|(batch, _)| *batch > self.committed) {
+                *costs.entry(*batch).or_default() += disk_bytes_of(key, value.as_ref());
+            }
+        }
+        let mut total = 0;
+        let fitting = costs.into_iter().take_while(|(_, bytes)| {
+            total += bytes;
+            total <= room
+        });
+        fitting.last().map(|(batch, _)| batch)
+    }
+
+    /// Returns what a commit of the batches up to `batch` must write, in key order.
+    pub(crate) fn changes_until(&self, batch: u64) -> Vec<Change> {
+        self.uncommitted(batch).map(|(key, value)| (key.clone(), value.clone())).collect()
+    }
+
+    pub(crate) fn note_committed(&mut self, batch: u64) {
+        self.committed = batch;
+    }
+
+    fn uncommitted(&self, until: u64) -> impl Iterator<Item = (&Bytes, &Option<Bytes>)> {
+        self.versions.iter().filter_map(move |(key, versions)| {
+            let (batch, value) = versions.iter().rfind(|(batch, _)| *batch <= until)?;
+            (*batch > self.committed).then_some((key, value))
+        })
     }
 
     /// Returns the change to `key` as of a batch, if there is one.
@@ -118,6 +147,12 @@ impl Recent {
 /// Returns the size at which a commit is due. A small cache shows that memory is short.
 pub(crate) fn bytes_max(cache_bytes: usize) -> usize {
     cache_bytes.div_ceil(8).clamp(BYTES_MAX / 4, BYTES_MAX)
+}
+
+/// redb rounds pages up to a power of two, and each put can split a page. A delete copies at most one, and the space that a commit leaves
+/// free covers the difference.
+fn disk_bytes_of(key: &[u8], value: Option<&Bytes>) -> u64 {
+    value.map_or(PAGE / 2, |value| 2 * (key.len() + value.len() + OVERHEAD_BYTES + PAGE)) as u64
 }
 
 fn as_of(versions: &[(u64, Option<Bytes>)], batch: u64) -> Option<Option<Bytes>> {
@@ -159,5 +194,23 @@ mod tests {
             }
             assert!(recent.is_overfull());
         }
+    }
+
+    #[test]
+    fn a_buffer_that_does_not_fit_is_divided_between_its_batches() {
+        let put = |key: &'static str| WriteOp::Put(key.into(), "value".into());
+        let mut recent = Recent::default();
+        for ops in [vec![put("a"), put("b")], vec![WriteOp::Delete("a".into())], vec![put("c")]] {
+            recent.add(WriteBatch { ops });
+        }
+        assert_eq!(
+            [16_000, 17_500, 20_000, 30_000].map(|room| recent.prefix_within(room)),
+            [None, Some(1), Some(2), Some(3)]
+        );
+        assert_eq!(recent.changes_until(1), ["a", "b"].map(|key| (Bytes::from(key), Some(Bytes::from("value")))));
+        recent.note_committed(1);
+        assert_eq!(recent.changes_until(u64::MAX), [("a".into(), None), ("c".into(), Some("value".into()))]);
+        assert_eq!(recent.prefix_within(3_000), Some(2));
+        assert!(recent.disk_bytes() < 11_000);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use d_engine_core::{Bytes, KvView as _};
+use d_engine_core::{Bytes, Direction, KeyRange, KvView as _};
 use redb::backends::InMemoryBackend;
 
 use super::*;

@@ -268,6 +268,33 @@ async fn deleting_a_third_ends_a_shortage_on_redb_although_no_copy_of_the_rest_f
     }
 }
 
+#[test]
+fn redb_commits_a_buffer_in_steps_if_its_worst_case_does_not_fit() {
+    use d_engine_core::{Backend as _, BackendOptions, Direction, KeyRange, KvStore as _, WriteBatch};
+    let Some(disk) = disk() else { return };
+    let open = || d_engine_redb::Redb::open_data(disk.dir(), &BackendOptions::default()).unwrap();
+    let store = open();
+    let filler = File::create(disk.dir().with_file_name("filler")).unwrap();
+    let space = rustix::fs::fstatvfs(&filler).unwrap();
+    let excess = space.f_bavail * space.f_frsize - 64 * MIB as u64;
+    rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, excess).unwrap();
+    let mut model = std::collections::BTreeMap::new();
+    let mut random = fastrand::Rng::with_seed(1);
+    for round in 0..300 {
+        let mut batch = WriteBatch::new();
+        for _ in 0..100 {
+            let key = Bytes::from(random.u16(..).to_string());
+            batch.put(key.clone(), round.to_string());
+            model.insert(key, Bytes::from(round.to_string()));
+        }
+        batch.delete(model.pop_first().unwrap().0);
+        store.write(batch).unwrap();
+    }
+    store.flush().unwrap();
+    drop(store);
+    assert!(open().scan(KeyRange::ALL, usize::MAX, Direction::Forward).unwrap().into_iter().eq(model));
+}
+
 /// Records how many snapshots exist, complete or not, when the store is first flushed.
 struct FirstFlush {
     snapshots: PathBuf,
