@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::Path;
 
-use crate::{BackendOptions, Result};
+use crate::{BackendOptions, Error, Result};
 
 /// Where a [`Backend`](crate::Backend) keeps its stores.
 #[derive(Clone, Copy)]
@@ -27,12 +27,21 @@ impl fmt::Debug for StoreLocation {
     }
 }
 
-/// Names, lists and discards the stores that a backend keeps on a server.
+/// Names, labels, lists and discards the stores that a backend keeps on a server.
 ///
 /// A name, such as that of a schema or a key prefix, contains no white space and is never reused. The methods may block, and are called
 /// both inside and outside tokio runtimes. They return the same [errors](crate::Backend#which-error-to-return) as opening a store.
 ///
-/// Laws: `a_discard_removes_only_its_store` and `an_interrupted_discard_can_be_finished`.
+/// # Ownership
+///
+/// A store belongs to one directory, although every copy of that directory names it. The node enforces this: it records its claim in the
+/// file `NODE_CLAIM` in the store's directory, and in the store's [label](Self::label). It opens a store for writing only if both agree,
+/// and the file is not a copy. The backend only has to keep the label, and to leave the file alone.
+///
+/// Without labels, the node still refuses a directory that was copied file by file. But it notices neither a cloned volume nor that another
+/// directory has written to the store, and `store prune` finds no store unused.
+///
+/// Laws: `a_store_has_one_label`, `a_discard_removes_only_its_store` and `an_interrupted_discard_can_be_finished`.
 pub trait RemoteStores: Sync {
     /// Returns the store that the files directly in `dir` refer to. For a [checkpoint](crate::Checkpoints), that is the store that holds it.
     ///
@@ -48,6 +57,34 @@ pub trait RemoteStores: Sync {
     /// # Errors
     /// Return `Invalid` if `name` is malformed.
     fn attach(&self, name: &str, dir: &Path) -> Result<()>;
+
+    /// Returns the label that was last given to a store, or `None` if it has had none. This must change nothing on the server.
+    ///
+    /// A label is one line of at most 256 ASCII characters. It is kept apart from the store's contents, and discarded with the store.
+    ///
+    /// # Errors
+    /// Return `Invalid` if the server lacks the store. The default returns `Unsupported`.
+    fn label(&self, _name: &str, _options: &BackendOptions) -> Result<Option<String>> {
+        Err(Error::unsupported("the backend does not implement RemoteStores::label"))
+    }
+
+    /// Durably sets a store's label to `new` if it is `expected`, and returns whether it did. Of several concurrent calls that expect the
+    /// same label, at most one may return true. The store may be open, and its handle must not be disturbed.
+    ///
+    /// A running node calls this every 5 s while it applies writes, and otherwise every minute. No label is used twice.
+    ///
+    /// # Errors
+    /// Return `Invalid`, and create nothing, if the server lacks the store. After any other error, the label may have been set. The default
+    /// returns `Unsupported`.
+    fn replace_label(
+        &self,
+        _name: &str,
+        _expected: Option<&str>,
+        _new: &str,
+        _options: &BackendOptions,
+    ) -> Result<bool> {
+        Err(Error::unsupported("the backend does not implement RemoteStores::replace_label"))
+    }
 
     /// Returns every store of which the server has anything, even if its creation or its discard was interrupted.
     ///

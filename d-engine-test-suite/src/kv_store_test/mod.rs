@@ -109,6 +109,7 @@ macro_rules! __kv_store_laws {
                 the_connection_string_is_secret
                 a_copied_directory_has_one_writer
                 a_reconnect_notices_another_owner
+                a_store_has_one_label
                 an_open_store_survives_a_server_crash
                 an_outage_is_unavailable_and_retryable
                 lost_writes_are_noticed

@@ -6,6 +6,7 @@ pub(crate) mod client;
 pub(crate) mod control;
 pub(crate) mod discards;
 mod handle;
+pub(crate) mod labels;
 pub(crate) mod losses;
 pub(crate) mod network;
 pub(crate) mod outages;
@@ -33,6 +34,9 @@ macro_rules! server_laws {
             /// A handle fails if a copy of its directory has used the store while the handle was disconnected.
             a_reconnect_notices_another_owner = owners::reconnected,
                 "a server crash can release a lock, and two nodes that share a store overwrite each other's writes";
+            /// A store's label changes only if it is the expected one, is durable, and is independent of the store's contents.
+            a_store_has_one_label = labels::exclusive,
+                "the label decides which copy of a directory owns the store; two owners overwrite each other's writes";
             /// After a server crash, an open store has every successful write, or fails until it is reopened.
             an_open_store_survives_a_server_crash = outages::crashed,
                 "a running node never repeats a write that has succeeded, so a store must not continue without it";

@@ -11,6 +11,7 @@ const ON_A_SERVER: &[(&str, &[&str])] = &[
     ("secret options", &["the_connection_string_is_secret"]),
     ("the name in the directory", &["the_name_of_the_data_is_synced", "a_damaged_name_is_never_an_empty_store"]),
     ("copied directories", &["a_copied_directory_has_one_writer", "a_reconnect_notices_another_owner"]),
+    ("labels", &["a_store_has_one_label"]),
     ("server crashes", &["an_open_store_survives_a_server_crash"]),
     ("outages and their errors", &["an_outage_is_unavailable_and_retryable"]),
     ("failovers that lose data", &["lost_writes_are_noticed", "missing_data_is_never_an_empty_store"]),

@@ -41,7 +41,7 @@ impl Database {
         }
         let lister = guard.clone();
         let Some(newest) = client.run(async move { lister.newest_manifest().await.map_err(unavailable) })? else {
-            return Err(Error::invalid(format!("the bucket has no store {prefix}; check storage.options.url")));
+            return Err(prefix.missing());
         };
         guard.pinned = options.is_read_only.then_some(newest);
         Self::start(guard, client, options)

@@ -5,6 +5,7 @@ mod client;
 mod database;
 mod guard;
 mod health;
+mod label;
 mod maintenance;
 mod prefix;
 mod store;
@@ -62,6 +63,14 @@ impl RemoteStores for Bucket {
 
     fn attach(&self, name: &str, dir: &Path) -> Result<()> {
         name.parse::<Prefix>()?.save(dir)
+    }
+
+    fn label(&self, name: &str, options: &BackendOptions) -> Result<Option<String>> {
+        label::read(&Client::new(options)?, name.parse()?)
+    }
+
+    fn replace_label(&self, name: &str, expected: Option<&str>, new: &str, options: &BackendOptions) -> Result<bool> {
+        label::replace(&Client::new(options)?, name.parse()?, expected, new)
     }
 
     fn list(&self, options: &BackendOptions) -> Result<Vec<String>> {

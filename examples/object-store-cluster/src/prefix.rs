@@ -82,6 +82,10 @@ impl Prefix {
         })
     }
 
+    pub(crate) fn missing(self) -> Error {
+        Error::invalid(format!("the bucket has no store {self}; check storage.options.url"))
+    }
+
     pub(crate) fn path(self) -> ObjectPath {
         self.to_string().into()
     }

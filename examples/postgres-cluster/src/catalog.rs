@@ -1,9 +1,10 @@
-//! Lists and drops the schemas in a database, so that those of deleted directories can be cleaned up.
+//! Labels, lists and drops the schemas in a database, without opening them.
 
 use std::path::Path;
 
 use d_engine_core::{BackendOptions, Error, RemoteStores, Result};
 
+use crate::label;
 use crate::pool::Pool;
 use crate::schema::Schema;
 
@@ -16,6 +17,16 @@ impl RemoteStores for Catalog {
 
     fn attach(&self, name: &str, dir: &Path) -> Result<()> {
         Ok(named(name)?.save(dir)?)
+    }
+
+    fn label(&self, name: &str, options: &BackendOptions) -> Result<Option<String>> {
+        let schema = named(name)?;
+        Pool::new(options.require("url")?)?.with_reader(|connection| label::read(connection, schema))
+    }
+
+    fn replace_label(&self, name: &str, expected: Option<&str>, new: &str, options: &BackendOptions) -> Result<bool> {
+        let schema = named(name)?;
+        Pool::new(options.require("url")?)?.with_writer(|connection| label::replace(connection, schema, expected, new))
     }
 
     fn list(&self, options: &BackendOptions) -> Result<Vec<String>> {

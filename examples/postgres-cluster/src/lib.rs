@@ -5,6 +5,7 @@
 mod catalog;
 mod connection;
 mod fence;
+mod label;
 mod pool;
 mod schema;
 pub mod server;

@@ -103,7 +103,7 @@ impl Schema {
         Ok((state.get("owner"), state.get("commits")))
     }
 
-    fn check_exists(self, connection: &Connection) -> Result<()> {
+    pub(crate) fn check_exists(self, connection: &Connection) -> Result<()> {
         if connection.query(&format!("SELECT WHERE to_regnamespace('{self}') IS NOT NULL"), &[])?.is_empty() {
             return Err(Error::invalid(format!("the database has no schema {self}; check storage.options.url")));
         }

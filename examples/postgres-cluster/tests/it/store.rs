@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use d_engine_core::directory::copy_dir;
-use d_engine_core::{Backend, BackendOptions, Error, KeyRange, KvStore, Result, WriteBatch};
+use d_engine_core::{Backend, BackendOptions, Error, KeyRange, KvStore, Result, StoreLocation, WriteBatch};
 use postgres_cluster::server::Server;
 use postgres_cluster::{Postgres, PostgresStore};
 
@@ -111,6 +111,18 @@ fn an_unexpected_error_quotes_no_data_and_fails_every_later_call() {
         assert!(matches!(call(&store), Err(Error::Backend(_))));
     }
     assert!(store.flush().is_err());
+}
+
+#[test]
+fn a_role_that_cannot_create_tables_has_no_labels() {
+    let server = Server::start().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    PostgresStore::open(dir.path(), &server.url()).unwrap();
+    sql(&server, "CREATE ROLE writer LOGIN IN ROLE pg_read_all_data, pg_write_all_data");
+    let url = server.url().replace("user=postgres", "user=writer dbname=postgres");
+    let StoreLocation::Remote(stores) = Postgres::store_location() else { unreachable!() };
+    let labelled = stores.replace_label(&schema(dir.path()), None, "new", &BackendOptions::default().with("url", url));
+    assert!(matches!(labelled, Err(Error::Unsupported { .. })));
 }
 
 #[test]
