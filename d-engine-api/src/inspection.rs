@@ -38,6 +38,32 @@ pub struct NeededStores {
     pub names: Vec<String>,
     /// Why the names are unknown, if they are.
     pub failure: Option<String>,
+    /// The latest terms of the node's committed history, oldest first. Any of them may be missing.
+    pub terms: Vec<AppliedTerm>,
+}
+
+/// The entries that a node has applied from one leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct AppliedTerm {
+    /// The leader's term.
+    pub term: u64,
+    /// A random number of that leader. Clones of a cluster elect leaders with the same terms, but with other numbers.
+    pub nonce: u64,
+    /// The index of the last of the entries.
+    pub last_index: u64,
+}
+
+impl AppliedTerm {
+    /// Describes the entries of one leader up to `last_index`.
+    pub const fn new(term: u64, nonce: u64, last_index: u64) -> Self {
+        Self { term, nonce, last_index }
+    }
+
+    /// Whether all entries of `other` are among these.
+    pub fn includes(&self, other: &Self) -> bool {
+        self.term == other.term && self.nonce == other.nonce && self.last_index >= other.last_index
+    }
 }
 
 /// A host and the resource usage of one process on it.

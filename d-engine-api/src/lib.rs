@@ -53,7 +53,7 @@ pub use error::{ClientError, LeaderHint, Reason, Result};
 pub use failure::FailureKind;
 pub use hello::{Hello, PROTOCOL_VERSIONS};
 pub use history::{History, RecordsResponse};
-pub use inspection::{Directory, Host, InspectedSettings, Inspection, NeededStores, Reach};
+pub use inspection::{AppliedTerm, Directory, Host, InspectedSettings, Inspection, NeededStores, Reach};
 pub use key_value::{KeyValue, KvCalls, WatchStream, answer_of, check_has_users, check_is_for_callers, outcome_of};
 pub use limits::{COMMAND_LEN_MAX, ENTRIES_LEN_MAX, SNAPSHOT_CHUNK_LEN_MAX};
 pub use listeners::{CertificateStatus, Exposure, ListenerStatus};

@@ -135,7 +135,7 @@ enum Command {
     /// Inspects and verifies the log and hard state of a stopped node
     #[command(subcommand)]
     Log(log::Log),
-    /// Cleans up the stores that a storage engine keeps on a server
+    /// Cleans up or takes over the stores that a storage engine keeps on a server
     #[command(subcommand)]
     Store(store::Store),
     /// Measures the throughput and latency of a running cluster

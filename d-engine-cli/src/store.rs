@@ -1,254 +1,29 @@
-//! `store prune`: lists the stores on a server, and discards those that the operator names and no member needs.
-//!
-//! A store records its cluster only once a member uses it, and that member's directory names it from its creation. So if a store records
-//! this cluster's ID, that ID is random, and no member names the store *afterwards*, the cluster has given it up. A copy of a directory or
-//! a detached volume may still name it, which only the operator can know. So no flag discards whatever happens to be unused.
+//! `store`: the commands for stores on a server.
 
-use std::collections::BTreeMap;
-use std::fmt;
-use std::path::PathBuf;
+mod prune;
+mod take_over;
 
-use clap::{Args, Subcommand};
-use d_engine::cluster::NeededStores;
-use d_engine::config::Engine;
-use d_engine::{Remote, is_founded_cluster};
-use d_engine_net::Client;
-use serde_json::json;
+use clap::Subcommand;
 
-use crate::common::client::ClientArguments;
-use crate::common::engine::{available, engine};
-use crate::common::failure::{Failure, OrFail as _};
-use crate::common::output::print_error;
-use crate::common::settings::OptionArguments;
-use crate::common::temporary::Temporary;
-use crate::common::text::counted;
-use crate::program::default_engine;
-
-const EXPLAIN_OPTIONS: &str = "d-engine config explain storage.options";
-const HELP: &str = "d-engine help store prune";
+use crate::common::failure::Failure;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Store {
     /// Lists the stores on a server, and discards those that you name, unless a member needs them
     ///
     /// Every member must be running. A member needs its open stores, and those that its data directory names, including the files that
-    /// repairs have set aside. If the command is interrupted, run it again.
-    Prune(Prune),
+    /// repairs have set aside. If the command is interrupted, list the stores again.
+    Prune(Box<prune::Prune>),
+    /// Makes a copy of a data directory the owner of its stores on a server
+    ///
+    /// A copy names the same stores as its original, so it does not start without this step. Stop the original first; it cannot start
+    /// again. A node that has moved with its volume needs no step. For an independent copy, use `snapshot save` and `snapshot restore`.
+    TakeOver(take_over::TakeOver),
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct Prune {
-    /// Discards these stores, which must be listed as unused; this cannot be undone
-    #[arg(long, value_name = "STORE", num_args = 1..)]
-    discard: Vec<String>,
-    /// Lets --discard name foreign and unknown stores too. Make sure that no other cluster uses them
-    #[arg(long, requires = "discard")]
-    force: bool,
-    /// Keeps the stores that this directory names, such as that of a former member; can be repeated
-    #[arg(long, value_name = "DIR")]
-    keep: Vec<PathBuf>,
-    /// Storage engine of the stores; by default, that of a new data directory
-    #[arg(long, value_parser = engine())]
-    engine: Option<Engine>,
-    #[command(flatten)]
-    options: OptionArguments,
-    #[command(flatten)]
-    client: ClientArguments,
-}
-
-#[derive(Clone, PartialEq, Eq)]
-enum Verdict {
-    Needed { by: String },
-    Foreign { cluster: u128 },
-    Unknown { why: String },
-    Unused,
-    Discarded,
-}
-
-/// The verdict on each store, by name.
-type Verdicts = BTreeMap<String, Verdict>;
-
-pub(crate) async fn store(Store::Prune(prune): Store) -> Result<(), Failure> {
-    let remote = prune.remote()?;
-    let mut verdicts = prune.judge(&remote).await?;
-    prune.check_named(&verdicts)?;
-    let mut result = Ok(());
-    for (name, verdict) in verdicts.iter_mut().filter(|(name, _)| prune.discard.contains(name)) {
-        match remote.discard(name) {
-            Ok(()) => *verdict = Verdict::Discarded,
-            Err(error) => {
-                result = Err(Failure::new(format!("cannot discard {name}: {error}; run this command again"))
-                    .next(EXPLAIN_OPTIONS));
-                break;
-            }
-        }
-    }
-    let row = |(name, verdict): (&String, &Verdict)| vec![name.clone(), verdict.name().to_owned(), verdict.to_string()];
-    let rows = Vec::from_iter(verdicts.iter().map(row));
-    prune.client.output.print_rows(&["STORE", "STATE", "REASON"], &rows, || {
-        let stores = rows.iter().map(|row| json!({ "name": row[0], "state": row[1], "reason": row[2] }));
-        json!({ "stores": Vec::from_iter(stores) })
-    });
-    verdicts.retain(|_, verdict| *verdict == Verdict::Unused);
-    if !verdicts.is_empty() {
-        print_error(format_args!(
-            "note: found {}. A former member's directory cannot be opened without its stores, so pass each directory \
-             that you still want with --keep. To discard the unused stores, add:\n  --discard {}",
-            counted(verdicts.len() as u64, "unused store"),
-            Vec::from_iter(verdicts.into_keys()).join(" ")
-        ));
-    }
-    result
-}
-
-impl Prune {
-    fn remote(&self) -> Result<Remote, Failure> {
-        let engine = self.engine.unwrap_or_else(default_engine);
-        available(engine)?;
-        let options = self.options.load(engine)?.to_backend_options();
-        let remote = engine.backend().and_then(|backend| Remote::of(backend, &options));
-        remote.ok_or_else(|| Failure::usage(format!("the {engine} engine declares no stores on a server")).next(HELP))
-    }
-
-    async fn judge(&self, remote: &Remote) -> Result<Verdicts, Failure> {
-        let client = self.client.connect()?;
-        let names = remote.list().or_try(EXPLAIN_OPTIONS)?;
-        let half_discarded = remote.list_half_discarded().or_try(EXPLAIN_OPTIONS)?;
-        let (cluster, needed) = self.needed(&client, remote).await?;
-        let mut verdicts = Verdicts::new();
-        for name in names {
-            let verdict = match needed.get(&name) {
-                Some(verdict) => verdict.clone(),
-                None if half_discarded.contains(&name) => Verdict::Unused,
-                None => by_contents(remote, &name, cluster)?,
-            };
-            verdicts.insert(name, verdict);
-        }
-        // A node may have joined, with a store that was still empty when the members were asked.
-        let (cluster_now, mut needed) = self.needed(&client, remote).await?;
-        if cluster_now != cluster {
-            return Err(
-                Failure::new("the endpoints belong to different clusters. Nothing was changed").next("d-engine status")
-            );
-        }
-        needed.retain(|name, _| verdicts.contains_key(name));
-        verdicts.append(&mut needed);
-        Ok(verdicts)
-    }
-
-    /// Fails unless every named store may be discarded.
-    fn check_named(&self, verdicts: &Verdicts) -> Result<(), Failure> {
-        for name in &self.discard {
-            let why = match verdicts.get(name) {
-                Some(Verdict::Needed { by }) => format!("{by} needs the store {name}"),
-                Some(doubt @ (Verdict::Foreign { .. } | Verdict::Unknown { .. })) if !self.force => {
-                    format!("the store {name} may be in use: {doubt}. If you know that it is not, add --force")
-                }
-                Some(_) => continue,
-                // An interrupted run may have discarded it.
-                None => {
-                    print_error(format_args!("note: the server has no store {name}"));
-                    continue;
-                }
-            };
-            return Err(Failure::usage(format!("{why}. Nothing was changed")).next(HELP));
-        }
-        Ok(())
-    }
-
-    /// Returns the cluster, and the stores that its members and the kept directories need.
-    async fn needed(&self, client: &Client, remote: &Remote) -> Result<(u128, Verdicts), Failure> {
-        let mut needed = Verdicts::new();
-        for dir in &self.keep {
-            let names = remote.named_below(dir).or_try(HELP)?;
-            // Its volume may be missing.
-            if names.is_empty() {
-                return Err(Failure::usage(format!("{} names no store. Nothing was changed", dir.display())).next(HELP));
-            }
-            needed.extend(names.into_iter().map(|name| (name, Verdict::Needed { by: dir.display().to_string() })));
-        }
-        let status = client.confirmed_status().await.or_check("d-engine status")?;
-        // This finds a route to the members that only another member can reach.
-        client.observe().look(self.client.timeout()).await;
-        for member in &status.members {
-            let node = member.node;
-            let inspected = client.inspect(&member.address, false).await.map_err(|error| error.to_string());
-            let names = inspected.and_then(|found| names_of(found.stores, member.incarnation)).map_err(|why| {
-                Failure::new(format!("cannot learn which stores node {node} needs: {why}. Nothing was changed"))
-                    .next("d-engine status")
-            })?;
-            needed.extend(names.into_iter().map(|name| (name, Verdict::Needed { by: format!("node {node}") })));
-        }
-        Ok((status.cluster, needed))
-    }
-}
-
-/// Accepts a report only if it is complete, and comes from the member's own data directory.
-fn names_of(report: Option<NeededStores>, incarnation: u128) -> Result<Vec<String>, String> {
-    match report {
-        None => Err("it runs a version before 0.3.5".to_owned()),
-        Some(report) if report.incarnation != incarnation => {
-            Err("the node at its address uses another data directory".to_owned())
-        }
-        Some(report) => report.failure.map_or(Ok(report.names), Err),
-    }
-}
-
-/// Judges a store that nothing is known to need.
-fn by_contents(remote: &Remote, name: &str, own: u128) -> Result<Verdict, Failure> {
-    let failed = |error| Failure::new(format!("cannot create a temporary directory: {error}")).next("df -h");
-    let temporary = Temporary::new("copy").map_err(failed)?;
-    let dir = temporary.path().join("data");
-    std::fs::create_dir(&dir).map_err(failed)?;
-    Ok(match remote.cluster_of(name, &dir) {
-        Ok(Some(cluster)) if cluster != own => Verdict::Foreign { cluster },
-        Ok(Some(_)) if is_founded_cluster(own) => Verdict::Unused,
-        Ok(Some(_)) => Verdict::Unknown {
-            why: "no member names it, but clusters that were restored from the same archive can share an ID".to_owned(),
-        },
-        Ok(None) => Verdict::Unknown { why: "it has no readable cluster ID".to_owned() },
-        Err(d_engine::Error::Locked { .. }) => Verdict::Unknown { why: "another process is writing to it".to_owned() },
-        Err(error) if error.is_unavailable() => return Err(Failure::new(error).next(EXPLAIN_OPTIONS)),
-        Err(error) => Verdict::Unknown { why: error.to_string() },
-    })
-}
-
-impl Verdict {
-    fn name(&self) -> &'static str {
-        match self {
-            Self::Needed { .. } => "needed",
-            Self::Foreign { .. } => "foreign",
-            Self::Unknown { .. } => "unknown",
-            Self::Unused => "unused",
-            Self::Discarded => "discarded",
-        }
-    }
-}
-
-impl fmt::Display for Verdict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Needed { by } => write!(f, "{by} names it"),
-            Self::Foreign { cluster } => write!(f, "it belongs to cluster {cluster:032x}"),
-            Self::Unknown { why } => f.write_str(why),
-            Self::Unused | Self::Discarded => f.write_str("no member names it"),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_complete_report_of_the_member_itself_counts() {
-        let mut report = NeededStores::default();
-        report.incarnation = 7;
-        report.names.push("store".to_owned());
-        assert_eq!(names_of(Some(report.clone()), 7).unwrap(), ["store"]);
-        assert!(names_of(Some(report.clone()), 8).is_err());
-        assert!(names_of(None, 7).is_err());
-        report.failure = Some("unreadable".to_owned());
-        assert!(names_of(Some(report), 7).is_err());
+pub(crate) async fn store(command: Store) -> Result<(), Failure> {
+    match command {
+        Store::Prune(arguments) => prune::prune(*arguments).await,
+        Store::TakeOver(arguments) => take_over::take_over(&arguments),
     }
 }

@@ -315,6 +315,7 @@ impl Assembled {
                 parts.hold_dir(&config)?;
                 let (closed, store_dirs) = (parts.closed(), parts.store_dirs.clone());
                 let own_stores = parts.own_stores();
+                let claims = Arc::clone(&parts.claims);
                 let (storage, machine) = parts.finish(&config)?;
                 let started = async {
                     crate::lifecycle::belonging::admit_empty_log(&config.node.data_dir, &storage).await?;
@@ -324,6 +325,7 @@ impl Assembled {
                         dir: closed.dir.clone(),
                         store_dirs,
                         own_stores,
+                        claims,
                         expected: expected.clone(),
                         shutdown: shutdown.clone(),
                         storage,

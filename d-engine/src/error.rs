@@ -125,6 +125,15 @@ pub enum StartupError {
         /// Both clusters, and how to choose between them.
         why: String,
     },
+    /// The data directory names a store on a server, but is a copy of its owner, or another directory has claimed the store. See
+    /// [`NodeBuilder::take_over_stores`](crate::NodeBuilder::take_over_stores).
+    #[error("{why}")]
+    NotOwner {
+        /// The data directory.
+        path: String,
+        /// The store, the evidence, and what to do.
+        why: String,
+    },
     /// The path of the data directory has come to name another directory during the start.
     #[error("{source}. Check that the right volume is mounted, and start the node again")]
     DirectoryReplaced {

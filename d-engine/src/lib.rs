@@ -235,10 +235,10 @@ pub mod cluster {
     pub use crate::util::clock::{BootClock, Clock};
     pub use crate::view::Leadership;
     pub use d_engine_api::{
-        AppReport, BackupReport, CheckReport, CheckVerdict, ClusterNote, ClusterView, DigestReport, Directory,
-        DuplicateReport, FailureKind, Host, InspectedSettings, Inspection, LeaderHint, MemberLevel, MemberStatus,
-        MembershipError, NeededStores, NodeEvent, NodeReport, NodeStatus, NodeView, NoteLevel, Operated, Operation,
-        Quota, Reach, RepairReport, ScrubReport, TransferProgress,
+        AppReport, AppliedTerm, BackupReport, CheckReport, CheckVerdict, ClusterNote, ClusterView, DigestReport,
+        Directory, DuplicateReport, FailureKind, Host, InspectedSettings, Inspection, LeaderHint, MemberLevel,
+        MemberStatus, MembershipError, NeededStores, NodeEvent, NodeReport, NodeStatus, NodeView, NoteLevel, Operated,
+        Operation, Quota, Reach, RepairReport, ScrubReport, TransferProgress,
     };
     pub use d_engine_core::Membership;
 }
@@ -355,6 +355,7 @@ pub mod recovery {
         NewCluster, NodeStores, RebuildError, Recovered, Restore, Revisions, SalvageOptions, Salvaged, Survivor, adopt,
         replay, restore, state_digest,
     };
+    pub use crate::remote::claims::Takeover;
     pub use crate::repair::open_repaired;
     #[cfg(feature = "embedded")]
     pub use crate::shortcuts::{file_stores, stores};
@@ -414,7 +415,7 @@ pub use shortcuts::{check_start, open};
 pub use backend::{AnyBackend, Storage as AnyStorage};
 // For the binary, which discards unused stores.
 #[doc(hidden)]
-pub use {data_dir::cluster_id::is_founded as is_founded_cluster, remote::Remote};
+pub use {data_dir::cluster_id::is_founded as is_founded_cluster, remote::Holder as StoreHolder, remote::Remote};
 // For the binary, which retries a start whose repair must wait.
 #[doc(hidden)]
 #[cfg(feature = "server")]

@@ -30,6 +30,7 @@ use crate::data_dir::machine_name;
 use crate::data_dir::restore_marker::{self, RESTORING};
 use crate::data_dir::volume::{self, STORES};
 use crate::node_core::{JUMP_MAX, SHORT_JUMP};
+use crate::remote::claims::{Takeover, take_over};
 use crate::remote::{Created, Remote};
 use crate::snapshots::store::{Configuration, Record, SnapshotStore};
 use crate::util::fs::{entries, make_dir_all};
@@ -154,6 +155,22 @@ impl NodeBuilder {
     /// Fails if the directory is in use, is corrupt or was created with a different backend, or if the backend is not available.
     pub fn into_stores(self) -> Result<NodeStores, Error> {
         Ok(self.open_stores()?)
+    }
+
+    /// Makes the data directory the owner of the [stores on a server](crate::storage::RemoteStores#ownership) that it names, so that a
+    /// copy can replace its original. Returns their names, and none if the stores are in the directory. This blocks.
+    ///
+    /// Stop the original first. It cannot start again.
+    ///
+    /// # Errors
+    /// Returns [`StartupError::NotOwner`], and changes nothing, if `takeover` does not accept a store. Also fails if the directory is in
+    /// use, or the server is unreachable; call this again.
+    pub fn take_over_stores(self, takeover: Takeover) -> Result<Vec<String>, StartupError> {
+        let dir = &self.config.node.data_dir;
+        crate::data_dir::restore_marker::check(dir)?;
+        let backend = self.parts.admit(&self.config)?;
+        let remote = Remote::of(backend, &self.config.storage.backend_options());
+        remote.map_or(Ok(Vec::new()), |remote| take_over(&remote, dir, takeover))
     }
 
     fn open_stores(mut self) -> Result<NodeStores, StartupError> {

@@ -381,6 +381,7 @@ fn start_failure(error: &StartupError, config: &NodeConfig) -> Failure {
         }
         StartupError::Listen { .. } => "d-engine serve --listen 127.0.0.1:PORT …",
         StartupError::Locked { .. } => "d-engine status",
+        StartupError::NotOwner { .. } => "d-engine help store take-over",
         StartupError::Tls { .. } => NEW_CERTIFICATES,
         StartupError::Directory(StartError::OtherNode { found, .. }) => &format!("d-engine serve --id {found} …"),
         StartupError::Storage { source: Error::Unsupported { .. }, .. } => "d-engine --version",

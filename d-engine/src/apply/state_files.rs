@@ -12,6 +12,7 @@ use d_engine_kv::INSTALL_IN_PLACE_BYTES;
 use super::machine::{built_in, built_in_behind_wrappers, is_data_on_disk};
 use crate::file_names::{KV, STATE};
 use crate::remote::OwnStores;
+use crate::remote::claims::Claim;
 use crate::snapshots::store::SnapshotStore;
 use crate::snapshots::store::room::Job;
 use crate::space::budget::Size;
@@ -24,6 +25,7 @@ pub(crate) struct StateFiles {
     data_dir: Option<PathBuf>,
     pub(super) snapshots: Arc<SnapshotStore>,
     pub(crate) own_stores: OwnStores,
+    pub(crate) claims: Arc<Vec<Claim>>,
     estimated_bytes: AtomicU64,
     portable_bytes: AtomicU64,
     /// The largest size of a custom state's directory since it was last seen to shrink.
@@ -38,6 +40,7 @@ impl StateFiles {
             data_dir,
             snapshots,
             own_stores: OwnStores::Unknown,
+            claims: Arc::default(),
             estimated_bytes: AtomicU64::new(0),
             portable_bytes: AtomicU64::new(0),
             peak_bytes: AtomicU64::new(0),

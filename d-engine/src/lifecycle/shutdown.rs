@@ -118,6 +118,7 @@ impl Shutdown {
         let _ = tokio::time::timeout(BACKUP_MAX, self.last_call.closed()).await;
         self.node.end_tasks();
         self.node.transport.shut_down().await;
+        crate::node_core::tasks::claims::renew_at_shutdown(&self.node).await;
         self.stop().await
     }
 

@@ -40,7 +40,8 @@ use crate::metrics::Work;
 use crate::node_core::tasks::membership::standing::Task;
 use crate::node_core::tasks::{self, Scrubbed, Startup};
 use crate::node_core::{self, NodeCore, Service};
-use crate::remote::OwnStores;
+use crate::remote::claims::Claim;
+use crate::remote::{Holder, OwnStores};
 use crate::standing::Layout;
 use crate::standing::survey::{Others, can_be_called};
 use crate::transport::in_process::{InProcess, LocalRouter};
@@ -64,6 +65,7 @@ pub(crate) struct Setup {
     /// The subdirectories in which a built-in engine has opened the stores.
     pub(crate) store_dirs: Vec<OpenDirectory>,
     pub(crate) own_stores: OwnStores,
+    pub(crate) claims: Arc<Vec<Claim>>,
     pub(crate) expected: Option<Expected>,
     pub(crate) shutdown: watch::Receiver<()>,
     pub(crate) storage: Storage,
@@ -104,6 +106,7 @@ async fn run(setup: Setup) -> Started {
         let (log, meta, machine) = (Arc::clone(&log), Arc::clone(&meta), Arc::clone(&machine));
         let held: Vec<_> = dir.iter().flat_map(|dir| std::iter::once(dir).chain(&store_dirs)).cloned().collect();
         let expected = expected.clone();
+        let claims = Arc::clone(&setup.claims);
         // Reads the log, which may take a while.
         let recover = move || {
             let check_dir = || held.iter().try_for_each(StartupError::if_replaced);
@@ -149,6 +152,8 @@ async fn run(setup: Setup) -> Started {
             let initial_state = measure_initial_state(&*machine, &recovered, held.first(), &*clock);
             let initial_state =
                 initial_state.inspect_err(|_| drop(machine.stop())).map_err(StartupStep::StartingMachine.failed())?;
+            let holder = Holder::of(&recovered.core.status(clock.now()));
+            claims.iter().try_for_each(|claim| claim.begin(holder)).inspect_err(|_| drop(machine.stop()))?;
             let replay_guard = held.first().and_then(|dir| ReplayGuard::begin(dir, &recovered.names, &state, applied));
             let machine = super::access_guard::guard(machine, &recovered.names);
             Ok::<_, StartupError>((recovered, journal, machine, replay_guard, versions, initial_state))
@@ -181,6 +186,7 @@ async fn run(setup: Setup) -> Started {
     let may_rejoin = rejoining.is_some() || config.repair.automatic && view.status().identity.cluster == 0;
     let mut state_files = StateFiles::new((!is_volatile).then(|| config.node.data_dir.clone()), Arc::clone(&snapshots));
     state_files.own_stores = setup.own_stores;
+    state_files.claims = setup.claims;
     let node = Arc::new_cyclic(|node| {
         NodeCore::new(node_core::Parts {
             transport: connect(node, &events, &view, router.clone(), &config, names.clone(), listener),

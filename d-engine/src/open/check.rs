@@ -12,7 +12,9 @@ use crate::data_dir::engine_name::name_of;
 use crate::data_dir::identity_file::{Expected, check_cluster};
 use crate::data_dir::traces::{self, Log};
 use crate::error::StartupStep;
-use crate::file_names::{INCOMING, SNAPSHOTS};
+use crate::file_names::{INCOMING, KV, LOG, SNAPSHOTS};
+use crate::remote::Remote;
+use crate::remote::claims::Claim;
 use crate::snapshots::store::Record;
 use crate::snapshots::store::check::{is_installing, stored};
 use crate::util::fs::{io_error, parent};
@@ -49,6 +51,11 @@ fn directory(parts: &Parts, config: &NodeConfig) -> Result<(), StartupError> {
     }
     is_writable(dir).map_err(StartupStep::CreatingDirectory.failed())?;
     parts.check_memory(backend, dir)?;
+    if let Some(remote) = Remote::of(backend, &config.storage.backend_options()) {
+        for store in [LOG, KV] {
+            Claim::of(&remote, dir, store)?.as_ref().map_or(Ok(()), Claim::check_original)?;
+        }
+    }
     let opening = StartupStep::OpeningLog.failed();
     let is_new = name_of(dir).map_err(StartupStep::OpeningDirectory.failed())?.is_none();
     if is_new || parts.storage.is_some() {

@@ -23,6 +23,7 @@ use crate::data_dir::seal::SEAL;
 use crate::data_dir::traces::{self, Log};
 use crate::error::StartupStep;
 use crate::file_names::{KV, LOG, READ_ONLY};
+use crate::remote::claims::Claim;
 use crate::remote::{OwnStores, Remote};
 use crate::{NodeConfig, StartupError};
 
@@ -61,6 +62,8 @@ pub(crate) struct Parts {
     /// The server of the backend that has opened the missing stores.
     pub(crate) remote: Option<Remote>,
     own_stores: OwnStores,
+    /// The claims to the stores that were opened on that server. The start makes them.
+    pub(crate) claims: Arc<Vec<Claim>>,
     built_in: Option<KvStateMachine>,
     /// The name of the backend that has opened the missing stores.
     opened_by: Option<&'static str>,
@@ -218,6 +221,10 @@ impl Parts {
         let dir = &config.node.data_dir;
         let options = options_of(&config);
         self.remote = Remote::of(backend, &options);
+        // Opening the log may fence its owner, so the data is checked first.
+        if let Some(remote) = self.remote.as_ref().filter(|_| !self.has_machine() && self.open_machine.is_none()) {
+            Claim::check(remote, dir, KV)?;
+        }
         if backend.name == Engine::File.name() {
             // The layout identifies this backend too, so a full disk need not prevent a start. The label would misdescribe the
             // caller's own log.
@@ -286,6 +293,11 @@ impl Parts {
                 _ => machine,
             });
         }
+        if let Some(remote) = &self.remote {
+            let opened = [(!self.is_storage_given).then_some(LOG), opened_data.is_some().then_some(KV)];
+            let claims = opened.into_iter().flatten().filter_map(|store| Claim::of(remote, dir, store).transpose());
+            self.claims = Arc::new(claims.collect::<Result<_, _>>()?);
+        }
         let is_local = matches!((backend.store_location)(), StoreLocation::Directory) && self.machine.is_none();
         self.own_stores = match self.remote.clone().zip(self.dir.clone()) {
             Some((remote, dir)) => {
@@ -347,6 +359,9 @@ impl Parts {
     pub(crate) fn open_log(backend: AnyBackend, config: &NodeConfig, repairs: bool) -> Result<Storage, StartupError> {
         let dir = config.node.data_dir.join("log");
         let options = options_of(config);
+        if let Some(remote) = Remote::of(backend, &options) {
+            Claim::check(&remote, &config.node.data_dir, LOG)?;
+        }
         let open = || (backend.open_log)(&dir, &options);
         if repairs { unless_panic(&dir, open) } else { open() }.map_err(StartupStep::OpeningLog.failed())
     }

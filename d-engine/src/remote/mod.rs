@@ -3,6 +3,9 @@
 //! A copy of a directory names the same stores, so the removal of a directory never proves that they are unused. A store is discarded
 //! only if the command that created it gives it up ([`Created`]), or if an operator names it and no member [needs](OwnStores::needed) it.
 
+mod claim_file;
+pub(crate) mod claims;
+mod label;
 pub(crate) mod overlay;
 mod own;
 
@@ -11,11 +14,14 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use d_engine_core::{BackendOptions, KvStore, RemoteStores, Result, StoreLocation};
+use d_engine_core::{BackendOptions, Error, KvStore, RemoteStores, Result, StoreLocation};
 
 use crate::backend::{AnyBackend, without_secrets};
 use crate::file_names::{KV, LOG};
 use crate::util::fs::{entries, io_error};
+pub use label::Holder;
+use label::Label;
+pub(crate) use label::applied_terms;
 use overlay::Overlay;
 pub(crate) use own::OwnStores;
 
@@ -47,6 +53,19 @@ impl Remote {
     /// See [`RemoteStores::discard`].
     pub fn discard(&self, name: &str) -> Result<()> {
         self.call(|options| self.stores.discard(name, options))
+    }
+
+    /// Returns the node that has claimed a store last, if its label says so.
+    pub fn holder_of(&self, name: &str) -> Result<Option<Holder>> {
+        Ok(self.label(name)?.flatten().and_then(|text| Label::parse(&text)).map(|label| label.holder))
+    }
+
+    /// Returns `None` if the backend keeps no labels.
+    fn label(&self, name: &str) -> Result<Option<Option<String>>> {
+        match self.call(|options| self.stores.label(name, options)) {
+            Err(Error::Unsupported { .. }) => Ok(None),
+            label => label.map(Some),
+        }
     }
 
     /// Returns the cluster that a log or a key-value store records. `dir` must be an empty directory.

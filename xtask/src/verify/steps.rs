@@ -539,11 +539,12 @@ pub(super) const STEPS: &[Step] = &[
         ..step(
             Postgres,
             "postgres-accidents",
-            "reading copies and pruning stores harms no member on PostgreSQL",
+            "reading or starting copies and pruning stores harms no member on PostgreSQL",
             // Programs run in `target/verify/run`.
             Programs(&["examples/with_postgres ../../debug/chaos --json --program=../../debug/postgres-cluster \
                  --accidents=housekeeping@leader,housekeeping@leader+emptied@follower,\
-                 housekeeping@leader+missing-volume@follower"]),
+                 housekeeping@leader+missing-volume@follower,started-copy@leader,started-copy@leader+emptied@follower,\
+                 cloned@follower"]),
         )
     }
     .with(POSTGRES),

@@ -1,7 +1,7 @@
 //! Conversions for a node's host and connectivity diagnostics.
 
 use super::{id_from_wire, id_to_wire};
-use crate::api::{Directory, Host, InspectedSettings, Inspection, NeededStores, Reach};
+use crate::api::{AppliedTerm, Directory, Host, InspectedSettings, Inspection, NeededStores, Reach};
 use crate::wire::{filled, v1};
 
 pub(crate) fn inspection_to_wire(inspection: Inspection) -> v1::Inspection {
@@ -57,13 +57,16 @@ pub(crate) fn inspection_from_wire(inspection: v1::Inspection) -> Inspection {
 }
 
 fn stores_to_wire(stores: NeededStores) -> v1::NeededStores {
-    let NeededStores { incarnation, names, failure, .. } = stores;
-    v1::NeededStores { incarnation: id_to_wire(incarnation), names, failure }
+    let NeededStores { incarnation, names, failure, terms, .. } = stores;
+    let term_to_wire = |AppliedTerm { term, nonce, last_index, .. }| v1::AppliedTerm { term, nonce, last_index };
+    let terms = terms.into_iter().map(term_to_wire).collect();
+    v1::NeededStores { incarnation: id_to_wire(incarnation), names, failure, terms }
 }
 
 fn stores_from_wire(stores: v1::NeededStores) -> Option<NeededStores> {
     let id = id_from_wire(&stores.incarnation, "the incarnation").ok()?;
-    Some(filled!(NeededStores { incarnation: id, names: stores.names, failure: stores.failure }))
+    let terms = stores.terms.iter().map(|it| AppliedTerm::new(it.term, it.nonce, it.last_index)).collect();
+    Some(filled!(NeededStores { incarnation: id, names: stores.names, failure: stores.failure, terms }))
 }
 
 fn directory_to_wire(directory: Directory) -> v1::Directory {

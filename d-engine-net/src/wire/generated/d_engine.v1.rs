@@ -3863,7 +3863,7 @@ pub struct Inspection {
     pub stores: ::core::option::Option<NeededStores>,
 }
 /// The stores on a server that a node has open, or that its data directory names.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NeededStores {
     /// The id of the data directory: 16 bytes, most significant first.
     #[prost(bytes = "bytes", tag = "1")]
@@ -3873,6 +3873,21 @@ pub struct NeededStores {
     /// Why the names are unknown.
     #[prost(string, optional, tag = "3")]
     pub failure: ::core::option::Option<::prost::alloc::string::String>,
+    /// The latest terms of the node's committed history. A store's label shows whether a member of this history had it.
+    #[prost(message, repeated, tag = "4")]
+    pub terms: ::prost::alloc::vec::Vec<AppliedTerm>,
+}
+/// The entries that a node has applied from one leader.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppliedTerm {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    /// A random number of that leader. Clones of a cluster elect leaders with the same terms, but with other numbers.
+    #[prost(fixed64, tag = "2")]
+    pub nonce: u64,
+    /// The last of the entries.
+    #[prost(uint64, tag = "3")]
+    pub last_index: u64,
 }
 /// The machine that a node runs on, and what the node's process takes of it.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -49,7 +49,9 @@ impl NodeCore {
     async fn needed_stores(&self) -> Result<NeededStores> {
         let files = Arc::clone(&self.state_files);
         let mut stores = NeededStores::default();
-        stores.incarnation = self.view.status().identity.incarnation;
+        let status = self.view.status();
+        stores.incarnation = status.identity.incarnation;
+        stores.terms = crate::remote::applied_terms(&status);
         match spawn_blocking(move || files.own_stores.needed()).await.map_err(|_| ClientError::ShuttingDown)? {
             Ok(names) => stores.names = names,
             Err(error) => stores.failure = Some(error.to_string()),

@@ -3,6 +3,7 @@
 //! Shorter ones are spawned where they are needed, as in `requests/committed.rs`.
 
 pub(crate) mod checks;
+pub(crate) mod claims;
 mod handover;
 mod lineage;
 pub(crate) mod membership;
@@ -82,6 +83,9 @@ pub(crate) fn start(node: &Arc<NodeCore>, startup: Startup) -> Option<JoinHandle
         node.spawn(space::quorum::watch(rounds()));
         node.spawn(lineage::record(rounds()));
         node.spawn(directory::watch(weak(), dir.clone(), store_dirs));
+    }
+    if !node.state_files.claims.is_empty() {
+        node.spawn(claims::renew(rounds()));
     }
     let identity_file = config.node.identity_file.clone().filter(|_| dir.is_some());
     if config.cluster.id.is_some() || identity_file.is_some() {

@@ -11,6 +11,10 @@ use rustix::fs::{Mode, OFlags, openat};
 use rustix::process::{Pid, Resource, getrlimit, setpriority_process};
 use rustix::time::{ClockId, clock_gettime};
 
+pub(crate) fn inode(file: &std::fs::Metadata) -> u64 {
+    file.ino()
+}
+
 /// A directory whose files are opened through its descriptor.
 #[derive(Debug)]
 pub(crate) struct Dir(File);

@@ -24,6 +24,10 @@ impl Dir {
     }
 }
 
+pub(crate) fn inode(_: &std::fs::Metadata) -> u64 {
+    0
+}
+
 /// The standard library does not expose owners, so this is never certain.
 pub(crate) fn have_same_owner(_: &Path, _: &Path) -> bool {
     false

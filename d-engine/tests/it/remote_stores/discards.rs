@@ -86,19 +86,19 @@ async fn no_node_starts_on_the_copy_that_a_command_reads() {
     assert!(error.to_string().contains("read-only copy"), "{error}");
 }
 
-struct Site {
+pub(super) struct Site {
     root: TempDir,
-    server: PathBuf,
-    node: PathBuf,
+    pub(super) server: PathBuf,
+    pub(super) node: PathBuf,
 }
 
 impl Site {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
         Self { server: root.path().join("server"), node: root.path().join("node"), root }
     }
 
-    async fn with_stopped_node() -> Self {
+    pub(super) async fn with_stopped_node() -> Self {
         let site = Self::new();
         let node = ready(builder(&site.server, &site.node, false)).await;
         node.put("key", "x").await.unwrap();
@@ -112,22 +112,22 @@ impl Site {
     }
 }
 
-fn builder(server: &Path, dir: &Path, takes_checkpoints: bool) -> NodeBuilder {
+pub(super) fn builder(server: &Path, dir: &Path, takes_checkpoints: bool) -> NodeBuilder {
     let mut config = NodeConfig::for_dir(dir).backend_option("server", server.to_str().unwrap());
     config.snapshot.checkpoints = takes_checkpoints;
     Node::builder(config).backend::<Shelved>()
 }
 
-fn names(dir: &Path) -> Vec<String> {
+pub(super) fn names(dir: &Path) -> Vec<String> {
     let mut names =
         Vec::from_iter(fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()));
     names.sort();
     names
 }
 
-struct Shelved;
+pub(super) struct Shelved;
 
-struct ShelvedStore {
+pub(super) struct ShelvedStore {
     pairs: FileKvStore,
     checkpoints: PathBuf,
 }
@@ -167,6 +167,30 @@ impl RemoteStores for Shelved {
 
     fn attach(&self, name: &str, dir: &Path) -> Result<()> {
         Ok(fs::write(dir.join("NAME"), name)?)
+    }
+
+    fn label(&self, name: &str, options: &BackendOptions) -> Result<Option<String>> {
+        let server = Path::new(options.require("server")?);
+        match ["unlabelled", "down"].map(|fault| server.with_extension(fault).exists()) {
+            [true, _] => Err(Error::unsupported("labels")),
+            [_, true] => Err(Error::unavailable("the server", "it is down")),
+            _ => Ok(fs::read_to_string(server.join(name).join("label")).ok()),
+        }
+    }
+
+    fn replace_label(&self, name: &str, expected: Option<&str>, new: &str, options: &BackendOptions) -> Result<bool> {
+        let server = Path::new(options.require("server")?);
+        let fail_if = |fault| match server.with_extension(fault).exists() {
+            true if fault == "full" => Err(Error::NoSpace { doing: "labelling".into() }),
+            true => Err(Error::unavailable("the server", fault)),
+            false => Ok(()),
+        };
+        fail_if("full").and(fail_if("loses-request"))?;
+        let is_expected = self.label(name, options)?.as_deref() == expected;
+        if is_expected {
+            directory::replace_file(&server.join(name).join("label"), new)?;
+        }
+        fail_if("loses-response").map(|()| is_expected)
     }
 
     fn list(&self, options: &BackendOptions) -> Result<Vec<String>> {

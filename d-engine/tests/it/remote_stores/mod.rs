@@ -2,6 +2,8 @@
 
 mod discards;
 mod handover;
+#[cfg(unix)]
+mod owners;
 mod server;
 
 use std::fmt::Display;

@@ -97,7 +97,7 @@ fn only_live_stores_remain_after_five_replaced_members_and_a_clean_up() {
     let mut cluster = Cluster::new(server.address(), &[]);
     cluster.put("early");
     for id in [1, 2, 3, 1, 2] {
-        cluster.snapshot();
+        cluster.wait_for_label(id);
         cluster.replace(id);
     }
     assert_eq!(stores_in(&server).len(), 8);
@@ -109,7 +109,7 @@ fn only_live_stores_remain_after_five_replaced_members_and_a_clean_up() {
 }
 
 #[test]
-fn reading_a_copy_of_a_running_member_changes_nothing() {
+fn reading_or_starting_a_copy_of_a_running_member_changes_nothing() {
     let server = Seaweed::new();
     let mut cluster = Cluster::new(server.address(), &[]);
     cluster.snapshot();
@@ -117,12 +117,36 @@ fn reading_a_copy_of_a_running_member_changes_nothing() {
     cluster.nodes.pause(1, true).unwrap();
     copy_dir(&cluster.nodes.data(1), &cluster.dir.path().join("copy")).unwrap();
     cluster.nodes.pause(1, false).unwrap();
-    let before = server.objects();
+    // The running members renew their labels.
+    let objects =
+        || Vec::from_iter(server.objects().into_iter().filter(|it| !it.location.as_ref().contains("/label/")));
+    let before = objects();
     cluster.run("log check copy");
     cluster.run("snapshot save --dir copy archive");
-    assert_eq!(server.objects(), before);
+    let refusal = cluster.try_run("serve --data copy --listen 127.0.0.1:0").unwrap_err();
+    assert!(refusal.contains("is a copy"), "{refusal}");
+    assert_eq!(objects(), before);
     cluster.snapshot();
     cluster.settle();
+}
+
+#[test]
+fn a_copy_replaces_a_killed_member_after_a_takeover() {
+    let server = Seaweed::new();
+    let mut cluster = Cluster::new(server.address(), &[]);
+    cluster.snapshot();
+    cluster.nodes.kill(1).unwrap();
+    let stores = cluster.live_stores();
+    let data = cluster.nodes.data(1);
+    let original = cluster.dir.path().join("original");
+    std::fs::rename(&data, &original).and_then(|()| copy_dir(&original, &data)).unwrap();
+    cluster.run(&format!("store take-over {}", data.display()));
+    let refusal = cluster.try_run("serve --data original --listen 127.0.0.1:0").unwrap_err();
+    assert!(refusal.contains("another directory has claimed"), "{refusal}");
+    cluster.start(1);
+    cluster.settle();
+    assert_eq!(cluster.live_stores(), stores);
+    cluster.run_online("verify");
 }
 
 #[test]

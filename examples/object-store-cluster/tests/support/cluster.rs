@@ -5,12 +5,14 @@ use std::net::SocketAddr;
 use std::process::Command;
 
 use d_engine::Client;
+use d_engine_core::RemoteStores as _;
 use d_engine_harness::processes::{LocalCluster, log_tails};
+use object_store_cluster::Bucket;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 use super::eventually;
-use super::seaweed::{Seaweed, settings};
+use super::seaweed::{Seaweed, options, settings};
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_object-store-cluster");
 
@@ -85,12 +87,15 @@ impl Cluster {
 
     /// Runs a command of the program, which must succeed, and returns what it has printed.
     pub(crate) fn run(&self, arguments: &str) -> String {
+        self.try_run(arguments).unwrap_or_else(|said| panic!("{arguments}: {said}"))
+    }
+
+    pub(crate) fn try_run(&self, arguments: &str) -> Result<String, String> {
         let mut command = Command::new(PROGRAM);
         command.current_dir(&self.dir).envs(self.environment()).args(arguments.split(' '));
         let output = command.output().unwrap();
         let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{arguments}: {said}");
-        said.into_owned()
+        if output.status.success() { Ok(said.into_owned()) } else { Err(said.into_owned()) }
     }
 
     pub(crate) fn run_online(&self, arguments: &str) -> String {
@@ -109,8 +114,17 @@ impl Cluster {
     }
 
     pub(crate) fn live_stores(&self) -> BTreeSet<String> {
-        let name = |id| std::fs::read_to_string(self.nodes.data(id).join("kv/PREFIX")).unwrap().trim().to_owned();
-        (1..=3).map(name).collect()
+        (1..=3).map(|id| self.store_of(id)).collect()
+    }
+
+    /// Waits until the label of a node's store shows that it is a member.
+    pub(crate) fn wait_for_label(&self, id: u64) {
+        let label = || Bucket.label(&self.store_of(id), &options(self.endpoint)).unwrap();
+        eventually("the store is labelled", || label().is_some_and(|label| !label.ends_with(" 0")));
+    }
+
+    fn store_of(&self, id: u64) -> String {
+        std::fs::read_to_string(self.nodes.data(id).join("kv/PREFIX")).unwrap().trim().to_owned()
     }
 
     fn environment(&self) -> [(String, String); 4] {

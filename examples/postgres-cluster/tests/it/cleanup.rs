@@ -1,13 +1,15 @@
-//! Commands that only read leave the schemas alone, and `store prune` drops only those that nothing needs.
+//! Copies of a directory leave its schemas alone, and `store prune` drops only those that nothing needs.
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use d_engine::Client;
+use d_engine::{Client, Node, NodeConfig};
 use d_engine_core::directory::copy_dir;
+use d_engine_core::{Backend as _, BackendOptions, StoreLocation};
 use d_engine_harness::processes::{LocalCluster, log_tails};
+use postgres_cluster::Postgres;
 use postgres_cluster::server::Server;
 use three_nodes::write_through;
 
@@ -124,6 +126,7 @@ async fn after_five_replacements_a_prune_leaves_only_the_stores_that_are_needed(
 
     // Four disks are lost, and one repair sets both stores aside.
     for (id, is_lost) in [(1, true), (2, true), (3, true), (1, true), (2, false)] {
+        until_labelled(&server, &cluster.data(id)).await;
         cluster.kill(id).unwrap();
         if is_lost {
             cluster.wipe(id).unwrap();
@@ -145,6 +148,12 @@ async fn after_five_replacements_a_prune_leaves_only_the_stores_that_are_needed(
     assert!(prune(" --keep missing").unwrap_err().contains("missing"));
     assert!(prune(&format!(" --keep copy --discard {unused}")).unwrap_err().contains("copy needs"));
     assert!(prune(&format!(" --discard {}", listed("foreign", ""))).unwrap_err().contains("--force"));
+    let mistyped = prune(&format!(" --discard {unused} {}", &live[..live.len() - 1])).unwrap_err();
+    assert!(mistyped.contains("the server has no store"), "{mistyped}");
+    sql(&server, "CREATE DATABASE other");
+    let elsewhere =
+        run(&format!("{} dbname=other", server.url()), dir, &format!("store prune --endpoints {endpoints}"));
+    assert!(elsewhere.unwrap_err().contains("mistyped"));
     assert_schemas(&server, 18);
 
     // The copy's stores stay although they are unused, because they are not named.
@@ -154,9 +163,6 @@ async fn after_five_replacements_a_prune_leaves_only_the_stores_that_are_needed(
 
     fs::remove_dir_all(cluster.data(2).join("damaged")).unwrap();
     prune(&format!(" --discard {}", listed("unused", ""))).unwrap();
-    assert_schemas(&server, 9);
-    // The damaged log no longer shows whose it is.
-    prune(&format!(" --force --discard {}", listed("unknown", ""))).unwrap();
     assert_schemas(&server, 8);
     stranger.put("key", "y").await.unwrap();
     write_through(&client, "key", "y").await.unwrap();
@@ -190,6 +196,75 @@ async fn the_stores_of_a_second_restore_with_the_same_cluster_id_are_not_unused(
     let refusal = run(&format!("{prune} --discard {}", schema(&dir.join("twin/kv")))).unwrap_err();
     assert!(refusal.contains("same archive"), "{refusal}");
     assert_schemas(&server, 6);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clone_of_a_cluster_does_not_find_the_stores_of_its_original_unused() {
+    let server = Server::start().unwrap();
+    let parent = tempfile::tempdir().unwrap();
+    let dir = parent.path();
+    let start = async |name: &str| {
+        let config =
+            NodeConfig::for_dir(dir.join(name)).backend_option("url", server.url()).backend_option("log", "file");
+        let node = Node::builder(config.listen("127.0.0.1:0")).backend::<Postgres>().start().await.unwrap();
+        node.wait_ready(Duration::from_secs(60)).await.unwrap();
+        node.put(name.to_owned(), "x").await.unwrap();
+        node
+    };
+    start("original").await.shutdown().await.unwrap();
+    copy_dir(&dir.join("original"), &dir.join("clone")).unwrap();
+    // The clone rebuilds a store of its own, with the same cluster, node and incarnation.
+    fs::remove_dir_all(dir.join("clone/kv")).unwrap();
+    start("original").await.shutdown().await.unwrap();
+    let clone = start("clone").await;
+
+    let prune = format!("store prune -o plain --timeout 20 --endpoints {}", clone.listen_address().unwrap());
+    let store = schema(&dir.join("original/kv"));
+    assert_eq!(stores_in(&run(&server.url(), dir, &prune).unwrap(), "unknown"), [&store]);
+    assert!(run(&server.url(), dir, &format!("{prune} --discard {store}")).unwrap_err().contains("clones"));
+    assert_schemas(&server, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_starts_only_after_a_takeover_and_then_its_original_does_not() {
+    for log in ["postgres", "file"] {
+        let server = Server::start().unwrap();
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path();
+        let run = |arguments: &str| run(&server.url(), dir, arguments);
+        let refusal = |name: &str| run(&format!("serve --listen 127.0.0.1:0 --data {name}")).unwrap_err();
+        start_alone(&server, &dir.join("node"), log).await.shutdown().await.unwrap();
+        copy_dir(&dir.join("node"), &dir.join("old")).unwrap();
+        assert!(refusal("old").contains("store take-over old`"));
+
+        let node = start_alone(&server, &dir.join("node"), log).await;
+        assert!(refusal("old").contains("is a copy"));
+        assert!(run("store take-over old").unwrap_err().contains("store take-over --force old`"));
+        assert!(run("store take-over --force node").unwrap_err().contains("stop the node first"));
+        assert!(run("store take-over missing").unwrap_err().contains("names no store"));
+        node.put("key", "x").await.unwrap();
+        node.shutdown().await.unwrap();
+
+        copy_dir(&dir.join("node"), &dir.join("new")).unwrap();
+        run("store take-over new").unwrap();
+        assert!(refusal("node").contains("another directory has claimed"));
+        run("store take-over --force node").unwrap();
+        assert!(refusal("new").contains("another directory has claimed"));
+        assert!(start_alone(&server, &dir.join("node"), log).await.get("key").await.unwrap().value.is_some());
+    }
+}
+
+/// Waits until the labels of a directory's stores show that it is a member.
+async fn until_labelled(server: &Server, dir: &Path) {
+    let options = BackendOptions::default().with("url", server.url());
+    let StoreLocation::Remote(stores) = Postgres::store_location() else { unreachable!() };
+    let started = Instant::now();
+    for store in ["log", "kv"] {
+        while stores.label(&schema(&dir.join(store)), &options).unwrap().is_none_or(|label| label.ends_with(" 0")) {
+            assert!(started.elapsed() < Duration::from_secs(120));
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
 }
 
 fn stores_in<'a>(listing: &'a str, state: &str) -> Vec<&'a str> {

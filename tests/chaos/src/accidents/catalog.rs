@@ -101,6 +101,7 @@ pub(super) const ACCIDENTS: &[Accident] = &[
         ..PLAIN
     },
     Accident { name: "housekeeping", begin: All(housekeeping::read_copies), end: All(housekeeping::prune), ..PLAIN },
+    Accident { name: "started-copy", begin: All(housekeeping::start_copies), end: All(housekeeping::prune), ..PLAIN },
     Accident {
         name: "long-view",
         begin: All(long_view::grow_file),

@@ -1,11 +1,15 @@
-//! An operator reads copies of the members' directories, and prunes unused stores at a bad moment.
+//! An operator reads or starts copies of the members' directories, and prunes unused stores at a bad moment.
 //!
 //! If the stores are on a server, a copy names those of a running member.
 
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::UNIX_EPOCH;
 use std::{fs, io};
 
 use d_engine_core::directory::copy_dir;
+use d_engine_harness::processes::{Lifetime, Process};
 
 use super::findings::Rule;
 use super::rig::storage_options;
@@ -13,6 +17,7 @@ use super::site::Site;
 use crate::network::Id;
 
 const COMMANDS: [&[&str]; 2] = [&["log", "check", "copy"], &["snapshot", "save", "--dir", "copy", "archive"]];
+const CLAIM: &str = "NODE_CLAIM";
 
 /// Copies each directory while its node is stopped, and reads the copy once the node is back.
 pub(super) fn read_copies(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
@@ -33,6 +38,70 @@ pub(super) fn read_copies(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
         if site.circumstances.is_isolated() && !site.within(site.rig.guard, is_serving)? {
             site.findings.add(Rule::One, "reading a copy stopped a running member", format!("node {node}"));
         }
+    }
+    Ok(())
+}
+
+/// Starts a copy of each directory while its node is stopped. Once the node is back, starts the copy again, and a clone of its volume.
+///
+/// The usual checks find what a refused start has changed nevertheless.
+pub(super) fn start_copies(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
+    if storage_options().next().is_none() {
+        return Ok(());
+    }
+    for &node in nodes {
+        let desk = tempfile::tempdir_in(&site.rig.directory)?;
+        let [copy, clone] = ["copy", "clone"].map(|name| desk.path().join(name));
+        site.machine(node).power_off()?;
+        let data = site.machine(node).data();
+        let has_store = data.join("kv").join(CLAIM).exists();
+        site.omit_unless(has_store, "a store to copy");
+        if has_store {
+            copy_dir(&data, &copy)?;
+            clone_volume(&data, &clone)?;
+            expect_refusal(site, node, &copy)?;
+        }
+        site.machine(node).power_on()?;
+        // In a pair, the node may return with another directory, and leave the clone current.
+        let is_back = site.attempt("the return of the original", |site| site.is_ready(node))?;
+        let claim = |dir: &Path| fs::read_to_string(dir.join("kv").join(CLAIM)).unwrap_or_default();
+        let names_store = |dir: &Path| claim(dir).split(' ').nth(1).map(str::to_owned);
+        if has_store && is_back && names_store(&data) == names_store(&copy) {
+            expect_refusal(site, node, &copy)?;
+            expect_refusal(site, node, &clone)?;
+        }
+    }
+    Ok(())
+}
+
+/// Unlike a copy, a clone has claim files with the inode number and the birth time that they record in their first line.
+fn clone_volume(from: &Path, to: &Path) -> io::Result<()> {
+    copy_dir(from, to)?;
+    for path in ["log", "kv"].map(|store| to.join(store).join(CLAIM)).iter().filter(|path| path.exists()) {
+        let file = path.metadata()?;
+        let born = file.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+        let text = fs::read_to_string(path)?;
+        let (header, claims) = text.split_once('\n').unwrap_or_default();
+        let start = Vec::from_iter(header.split(' ').take(2)).join(" ");
+        let cloned = format!("{start} {:x} {:x}", file.ino(), born.as_nanos());
+        fs::write(path, format!("{cloned:0$}\n{claims}", header.len()))?;
+    }
+    Ok(())
+}
+
+fn expect_refusal(site: &mut Site, node: Id, dir: &Path) -> io::Result<()> {
+    let mut command = Command::new(&site.rig.program);
+    command
+        .args(["serve", "--listen", "127.0.0.1:0", &format!("--id={node}"), "--exit-with-parent", "--data"])
+        .arg(dir);
+    command.env_clear().envs(storage_options());
+    let log = dir.with_extension("log");
+    fs::write(&log, "")?;
+    let mut process = Process::start(command, &log, Lifetime::WithParent)?;
+    let has_exited = site.within(site.rig.guard, |_| process.ended().is_some())?;
+    let said = fs::read_to_string(&log)?;
+    if !has_exited || !said.contains("store take-over") {
+        site.findings.add(Rule::Keep, "a copy was not refused its original's store", format!("node {node}: {said}"));
     }
     Ok(())
 }

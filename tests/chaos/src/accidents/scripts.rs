@@ -242,6 +242,11 @@ pub(super) fn stop_clones(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
             site.findings.add(Rule::One, "a clone displaced a running member", format!("node {}", member.node));
         }
         let is_reported = |site: &mut Site| {
+            // With stores on a server, a clone does not even start.
+            let is_refused = |clone| site.machines[clone].last_error().is_some_and(|error| error.contains("is a copy"));
+            if clones.iter().any(is_refused) {
+                return true;
+            }
             let said = site.run(&["doctor"], &site.endpoints()).map(|(_, said)| said).unwrap_or_default();
             ["clone", "copy of", "two processes", "second process", "another process"]
                 .iter()

@@ -1,0 +1,169 @@
+//! The file `NODE_CLAIM`, in which a store's directory records the claims that it has made.
+//!
+//! The file records its own inode number and birth time, which a rename or a remount keeps, and a copy does not. It is therefore written
+//! in place, which also needs no free space. Its lines have a fixed length, so that none spans two sectors:
+//!
+//! ```text
+//! VERSION CHECKSUM_OF_THE_STORE'S_NAME INODE BIRTH_TIME
+//! ORDER RUN COUNT                                        one line for each of the latest runs
+//! ```
+
+use std::fs::{File, Metadata};
+use std::io::{self, Seek as _, SeekFrom, Write as _};
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use d_engine_core::directory::private_file;
+use d_engine_core::{Result, checksum};
+
+use super::label::Token;
+use crate::util::fs::{io_error, read_optional, sync_dir, write_synced};
+use crate::util::os::inode;
+
+pub(super) const FILE: &str = "NODE_CLAIM";
+const VERSION: u64 = 1;
+const LINE_BYTES: usize = 64;
+/// A server that goes back in time shows an earlier claim, which is recognised for this many starts.
+const RUNS_MAX: usize = 255;
+
+pub(super) struct ClaimFile {
+    path: PathBuf,
+    store: u64,
+    recorded: FileId,
+    actual: FileId,
+    /// An unused or unreadable line has the order 0.
+    runs: Vec<(u64, Token)>,
+}
+
+/// A part is 0 if the system does not report it.
+#[derive(Clone, Copy)]
+struct FileId {
+    inode: u64,
+    born_ns: u64,
+}
+
+impl ClaimFile {
+    /// Returns `None` if the file is missing, is unreadable, or is left from another store than `name`.
+    pub(super) fn read(dir: &Path, name: &str) -> Result<Option<Self>> {
+        let path = dir.join(FILE);
+        let Some(bytes) = read_optional(&path)? else { return Ok(None) };
+        let mut lines = bytes.chunks(LINE_BYTES);
+        let Some([VERSION, store, inode, born_ns]) = lines.next().and_then(parse) else { return Ok(None) };
+        if store != u64::from(checksum(&[name.as_bytes()])) {
+            return Ok(None);
+        }
+        let actual = FileId::of(&path.metadata().map_err(io_error("reading", &path))?);
+        let runs = (0..RUNS_MAX).map(|_| lines.next().and_then(parse).unwrap_or([0; 3]));
+        let runs = runs.map(|[order, run, count]| (order, Token { run, count })).collect();
+        Ok(Some(Self { path, store, recorded: FileId { inode, born_ns }, actual, runs }))
+    }
+
+    /// Durably creates a file without claims.
+    pub(super) fn create(dir: &Path, name: &str) -> Result<Self> {
+        let path = dir.join(FILE);
+        // An existing file may have other hard links.
+        crate::util::fs::remove_file(&path)?;
+        let file = private_file().write(true).create_new(true).open(&path);
+        write_synced(file, &path, line(&[]).repeat(1 + RUNS_MAX))?;
+        sync_dir(dir)?;
+        let actual = FileId::of(&path.metadata().map_err(io_error("reading", &path))?);
+        let runs = vec![(0, Token { run: 0, count: 0 }); RUNS_MAX];
+        let created = Self { path, store: checksum(&[name.as_bytes()]).into(), recorded: actual, actual, runs };
+        created.make_original().map(|()| created)
+    }
+
+    pub(super) fn is_copy(&self) -> bool {
+        let Self { recorded, actual, .. } = self;
+        let has_birth_times = recorded.born_ns != 0 && actual.born_ns != 0;
+        if has_birth_times && recorded.born_ns != actual.born_ns {
+            return true;
+        }
+        // Linux cannot copy a birth time, and some of its file systems renumber their inodes when they are mounted.
+        !(has_birth_times && cfg!(target_os = "linux")) && recorded.inode != actual.inode
+    }
+
+    /// Durably records that this file is not a copy.
+    pub(super) fn make_original(&self) -> Result<()> {
+        self.write_line(0, &[VERSION, self.store, self.actual.inode, self.actual.born_ns])
+    }
+
+    /// Whether the directory has made this claim, or was about to.
+    pub(super) fn has(&self, token: Token) -> bool {
+        self.place_of(token.run).is_some_and(|place| self.runs[place].1.count >= token.count)
+    }
+
+    /// Durably records a claim before it is made. The store's `current` claim is never forgotten.
+    pub(super) fn record(&self, token: Token, current: Option<Token>) -> Result<()> {
+        let kept = current.and_then(|current| self.place_of(current.run));
+        let oldest = (0..RUNS_MAX).filter(|place| Some(*place) != kept).min_by_key(|place| self.runs[*place].0);
+        let place = self.place_of(token.run).or(oldest).expect("there is room for more than one run");
+        let others = self.runs.iter().filter(|(_, other)| other.run != token.run);
+        let order = others.map(|(order, _)| *order).max().unwrap_or(0).saturating_add(1);
+        self.write_line(1 + place, &[order, token.run, token.count])
+    }
+
+    fn place_of(&self, run: u64) -> Option<usize> {
+        self.runs.iter().position(|(order, token)| *order > 0 && token.run == run)
+    }
+
+    fn write_line(&self, number: usize, fields: &[u64]) -> Result<()> {
+        let write = || -> io::Result<()> {
+            let mut file = File::options().write(true).open(&self.path)?;
+            file.seek(SeekFrom::Start((number * LINE_BYTES) as u64))?;
+            file.write_all(line(fields).as_bytes())?;
+            file.sync_all()
+        };
+        write().map_err(io_error("writing", &self.path))
+    }
+}
+
+impl FileId {
+    fn of(file: &Metadata) -> Self {
+        let born = file.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        Self { inode: inode(file), born_ns: born.map_or(0, |since| since.as_nanos() as u64) }
+    }
+}
+
+fn line(fields: &[u64]) -> String {
+    let fields = Vec::from_iter(fields.iter().map(|field| format!("{field:x}")));
+    format!("{:1$}\n", fields.join(" "), LINE_BYTES - 1)
+}
+
+fn parse<const N: usize>(line: &[u8]) -> Option<[u64; N]> {
+    let fields = std::str::from_utf8(line).ok()?.split_whitespace().map(|digits| u64::from_str_radix(digits, 16).ok());
+    fields.collect::<Option<Vec<_>>>()?.try_into().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    fn read(dir: &Path) -> ClaimFile {
+        ClaimFile::read(dir, "store").unwrap().unwrap()
+    }
+
+    #[test]
+    fn version_1_stays_readable() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join(FILE), format!("{:63}\n{:63}\n", "1 ff575877 7 8", "1 a1 10")).unwrap();
+        let file = read(dir.path());
+        assert!(file.is_copy());
+        let known = [(0xa1, 1), (0xa1, 16), (0xa1, 17), (0, 0)].map(|(run, count)| file.has(Token { run, count }));
+        assert_eq!(known, [true, true, false, false]);
+        assert!(ClaimFile::read(dir.path(), "another").unwrap().is_none());
+    }
+
+    #[test]
+    fn failed_starts_never_displace_the_current_claim() {
+        let dir = tempfile::tempdir().unwrap();
+        let token = |run| Token { run, count: 1 };
+        ClaimFile::create(dir.path(), "store").unwrap().record(token(1), None).unwrap();
+        let last = RUNS_MAX as u64 + 2;
+        (2..=last).for_each(|run| read(dir.path()).record(token(run), Some(token(1))).unwrap());
+        let file = read(dir.path());
+        assert_eq!([1, 2, 3, 4, last].map(|run| file.has(token(run))), [true, false, false, true, true]);
+        assert!(!file.is_copy());
+    }
+}
