@@ -5,8 +5,10 @@
 //!
 //! ```text
 //! VERSION CHECKSUM_OF_THE_STORE'S_NAME INODE BIRTH_TIME
-//! ORDER RUN COUNT                                        one line for each of the latest runs
+//! ORDER RUN COUNT PLACE                                  one line for each of the latest runs
 //! ```
+//!
+//! The place is a checksum of the machine's boot ID and of the device, and 0 once the run has ended cleanly.
 
 use std::fs::{File, Metadata};
 use std::io::{self, Seek as _, SeekFrom, Write as _};
@@ -17,7 +19,7 @@ use d_engine_core::directory::private_file;
 use d_engine_core::{Result, checksum};
 
 use super::label::Token;
-use crate::util::fs::{io_error, read_optional, sync_dir, write_synced};
+use crate::util::fs::{device, io_error, read_optional, sync_dir, write_synced};
 use crate::util::os::inode;
 
 pub(super) const FILE: &str = "NODE_CLAIM";
@@ -31,8 +33,15 @@ pub(super) struct ClaimFile {
     store: u64,
     recorded: FileId,
     actual: FileId,
-    /// An unused or unreadable line has the order 0.
-    runs: Vec<(u64, Token)>,
+    runs: Vec<Run>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Run {
+    /// 0 if the line is unused or unreadable.
+    order: u64,
+    last: Token,
+    place: u64,
 }
 
 /// A part is 0 if the system does not report it.
@@ -53,8 +62,8 @@ impl ClaimFile {
             return Ok(None);
         }
         let actual = FileId::of(&path.metadata().map_err(io_error("reading", &path))?);
-        let runs = (0..RUNS_MAX).map(|_| lines.next().and_then(parse).unwrap_or([0; 3]));
-        let runs = runs.map(|[order, run, count]| (order, Token { run, count })).collect();
+        let runs = (0..RUNS_MAX).map(|_| lines.next().and_then(parse).unwrap_or([0; 4]));
+        let runs = runs.map(|[order, run, count, place]| Run { order, last: Token { run, count }, place }).collect();
         Ok(Some(Self { path, store, recorded: FileId { inode, born_ns }, actual, runs }))
     }
 
@@ -67,7 +76,7 @@ impl ClaimFile {
         write_synced(file, &path, line(&[]).repeat(1 + RUNS_MAX))?;
         sync_dir(dir)?;
         let actual = FileId::of(&path.metadata().map_err(io_error("reading", &path))?);
-        let runs = vec![(0, Token { run: 0, count: 0 }); RUNS_MAX];
+        let runs = vec![Run::default(); RUNS_MAX];
         let created = Self { path, store: checksum(&[name.as_bytes()]).into(), recorded: actual, actual, runs };
         created.make_original().map(|()| created)
     }
@@ -89,21 +98,33 @@ impl ClaimFile {
 
     /// Whether the directory has made this claim, or was about to.
     pub(super) fn has(&self, token: Token) -> bool {
-        self.place_of(token.run).is_some_and(|place| self.runs[place].1.count >= token.count)
+        self.line_of(token.run).is_some_and(|line| self.runs[line].last.count >= token.count)
+    }
+
+    /// Whether the run that has made this claim was on another machine or device, and has not ended cleanly.
+    pub(super) fn may_run_elsewhere(&self, token: Token) -> bool {
+        self.line_of(token.run).is_some_and(|line| ![0, self.place()].contains(&self.runs[line].place))
     }
 
     /// Durably records a claim before it is made. The store's `current` claim is never forgotten.
-    pub(super) fn record(&self, token: Token, current: Option<Token>) -> Result<()> {
-        let kept = current.and_then(|current| self.place_of(current.run));
-        let oldest = (0..RUNS_MAX).filter(|place| Some(*place) != kept).min_by_key(|place| self.runs[*place].0);
-        let place = self.place_of(token.run).or(oldest).expect("there is room for more than one run");
-        let others = self.runs.iter().filter(|(_, other)| other.run != token.run);
-        let order = others.map(|(order, _)| *order).max().unwrap_or(0).saturating_add(1);
-        self.write_line(1 + place, &[order, token.run, token.count])
+    pub(super) fn record(&self, token: Token, current: Option<Token>, is_running: bool) -> Result<()> {
+        let kept = current.and_then(|current| self.line_of(current.run));
+        let oldest = (0..RUNS_MAX).filter(|line| Some(*line) != kept).min_by_key(|line| self.runs[*line].order);
+        let line = self.line_of(token.run).or(oldest).expect("there is room for more than one run");
+        let others = self.runs.iter().filter(|other| other.last.run != token.run);
+        let order = others.map(|other| other.order).max().unwrap_or(0).saturating_add(1);
+        let place = if is_running { self.place() } else { 0 };
+        self.write_line(1 + line, &[order, token.run, token.count, place])
     }
 
-    fn place_of(&self, run: u64) -> Option<usize> {
-        self.runs.iter().position(|(order, token)| *order > 0 && token.run == run)
+    fn line_of(&self, run: u64) -> Option<usize> {
+        self.runs.iter().position(|it| it.order > 0 && it.last.run == run)
+    }
+
+    fn place(&self) -> u64 {
+        let boot = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+        let device = device(&self.path).unwrap_or(0);
+        u64::from(checksum(&[&boot, &device.to_le_bytes()])).max(1)
     }
 
     fn write_line(&self, number: usize, fields: &[u64]) -> Result<()> {
@@ -147,7 +168,7 @@ mod tests {
     #[test]
     fn version_1_stays_readable() {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join(FILE), format!("{:63}\n{:63}\n", "1 ff575877 7 8", "1 a1 10")).unwrap();
+        fs::write(dir.path().join(FILE), format!("{:63}\n{:63}\n", "1 ff575877 7 8", "1 a1 10 0")).unwrap();
         let file = read(dir.path());
         assert!(file.is_copy());
         let known = [(0xa1, 1), (0xa1, 16), (0xa1, 17), (0, 0)].map(|(run, count)| file.has(Token { run, count }));
@@ -159,9 +180,9 @@ mod tests {
     fn failed_starts_never_displace_the_current_claim() {
         let dir = tempfile::tempdir().unwrap();
         let token = |run| Token { run, count: 1 };
-        ClaimFile::create(dir.path(), "store").unwrap().record(token(1), None).unwrap();
+        ClaimFile::create(dir.path(), "store").unwrap().record(token(1), None, true).unwrap();
         let last = RUNS_MAX as u64 + 2;
-        (2..=last).for_each(|run| read(dir.path()).record(token(run), Some(token(1))).unwrap());
+        (2..=last).for_each(|run| read(dir.path()).record(token(run), Some(token(1)), true).unwrap());
         let file = read(dir.path());
         assert_eq!([1, 2, 3, 4, last].map(|run| file.has(token(run))), [true, false, false, true, true]);
         assert!(!file.is_copy());

@@ -5,13 +5,15 @@
 //! directory's.
 //!
 //! A directory that was copied file by file is recognised by itself. A cloned volume is not, but it lacks the claims that the original has
-//! made since, at each start and [while it runs](crate::node_core::tasks). Until then, it is the same as a volume that has moved.
+//! made since, at each start, while it runs, and at its shutdown. Until then, it is the same as a volume that has moved. So a directory
+//! that was last running elsewhere first waits for the renewal that would follow any write of a running original.
 //!
 //! A start *checks* the claims before it opens a store, and *renews* them last, so one that fails leaves them as they were. In between, it
 //! only replays entries that every copy has.
 
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
+use std::time::Duration;
 
 use d_engine_core::directory::FileLock;
 use d_engine_core::{Error, Result};
@@ -25,6 +27,10 @@ use crate::file_names::{KV, LOG};
 use crate::util::fs::parent;
 use crate::util::sync::lock;
 
+/// The time between renewals while entries are applied.
+pub(crate) const BUSY_INTERVAL: Duration = Duration::from_secs(5);
+/// The time that a renewal is given to reach the server.
+const RENEWAL_TIME: Duration = Duration::from_secs(3);
 /// How often a label is read again after it has changed. A request of an earlier run may have arrived late.
 const ATTEMPTS_MAX: usize = 3;
 
@@ -93,7 +99,25 @@ impl Claim {
         let Some(claim) = Self::of(remote, dir, store)? else { return Ok(()) };
         claim.check_original()?;
         let run = lock(&claim.last).run;
-        claim.find(run, None).map(drop).map_err(|refusal| claim.explain(refusal))
+        let find = || claim.find(run, None).map_err(|refusal| claim.explain(refusal));
+        let mut found = find()?;
+        // One wait is enough, and the data is checked before the log.
+        let waits = store == KV || !dir.join(KV).join(FILE).exists();
+        while let Some((label, file)) = found.label.zip(found.file)
+            && waits
+            && file.may_run_elsewhere(label.token)
+        {
+            tracing::info!(
+                store = claim.name,
+                "this node last ran on another boot or device; checking that it has stopped"
+            );
+            std::thread::sleep(BUSY_INTERVAL + RENEWAL_TIME);
+            found = find()?;
+            if found.label == Some(label) {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Refuses a copy, without asking the server.
@@ -106,7 +130,7 @@ impl Claim {
 
     /// Makes the first claim of a run. A node must also start while its disk or its server is full, and then claims the store later.
     pub(crate) fn begin(&self, holder: Holder) -> Result<(), StartupError> {
-        match self.renew(holder) {
+        match self.renew(holder, true) {
             Err(Refusal::Failed(error @ (Error::NoSpace { .. } | Error::Unsupported { .. }))) => {
                 tracing::warn!(store = self.name, %error, "cannot claim the store; will retry");
                 Ok(())
@@ -116,11 +140,11 @@ impl Claim {
     }
 
     /// Makes a new claim, so that every existing copy of the directory is out of date.
-    pub(crate) fn renew(&self, holder: Holder) -> Result<(), Refusal> {
-        self.make(holder, None)
+    pub(crate) fn renew(&self, holder: Holder, is_running: bool) -> Result<(), Refusal> {
+        self.make(holder, is_running, None)
     }
 
-    fn make(&self, holder: Holder, takeover: Option<Takeover>) -> Result<(), Refusal> {
+    fn make(&self, holder: Holder, is_running: bool, takeover: Option<Takeover>) -> Result<(), Refusal> {
         let mut last = lock(&self.last);
         for _ in 0..ATTEMPTS_MAX {
             let Found { text, label, file } = self.find(last.run, takeover)?;
@@ -133,7 +157,7 @@ impl Claim {
             }
             let Some(text) = text else { return Ok(()) };
             last.count += 1;
-            file.record(*last, label.map(|label| label.token))?;
+            file.record(*last, label.map(|label| label.token), is_running)?;
             let new = Label { token: *last, holder: label.map_or(holder, |label| holder.or(label.holder)) }.to_string();
             let stores = self.remote.stores;
             if self.remote.call(|options| stores.replace_label(&self.name, text.as_deref(), &new, options))? {
@@ -207,7 +231,7 @@ pub(crate) fn take_over(remote: &Remote, dir: &Path, takeover: Takeover) -> Resu
         claims.push(claim);
     }
     for claim in &claims {
-        claim.make(Holder::default(), Some(takeover)).map_err(|refusal| claim.explain(refusal))?;
+        claim.make(Holder::default(), false, Some(takeover)).map_err(|refusal| claim.explain(refusal))?;
     }
     drop(locks);
     // This fences a former owner that is still running.

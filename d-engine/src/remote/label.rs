@@ -20,7 +20,7 @@ pub(super) struct Label {
 }
 
 /// Identifies one claim. Each start of a node begins a random run, and counts its renewals.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Token {
     pub(super) run: u64,
     pub(super) count: u64,

@@ -10,12 +10,10 @@ use tokio::time::Instant;
 use super::Rounds;
 use crate::node_core::NodeCore;
 use crate::remote::Holder;
-use crate::remote::claims::Refusal;
+use crate::remote::claims::{BUSY_INTERVAL, Refusal};
 use crate::util::threads::spawn;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The time between renewals while entries are applied, and after a failure.
-const BUSY_INTERVAL: Duration = Duration::from_secs(5);
 /// An object store charges for each request.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the server may delay a shutdown.
@@ -43,7 +41,7 @@ pub(super) async fn renew(rounds: Rounds) {
         if attempted_at.elapsed() < interval {
             continue;
         }
-        let renewal = renew_once(&node, holder);
+        let renewal = renew_once(&node, holder, true);
         drop(node);
         let result = renewal.await;
         attempted_at = Instant::now();
@@ -61,7 +59,7 @@ pub(crate) async fn renew_at_shutdown(node: &NodeCore) {
     let status = node.view.status();
     if !node.state_files.claims.is_empty() && status.failure.is_none() {
         // The earlier claim stays valid.
-        let _ = tokio::time::timeout(LAST_RENEWAL_MAX, renew_once(node, Holder::of(&status))).await;
+        let _ = tokio::time::timeout(LAST_RENEWAL_MAX, renew_once(node, Holder::of(&status), false)).await;
     }
 }
 
@@ -69,7 +67,7 @@ pub(crate) async fn renew_at_shutdown(node: &NodeCore) {
 ///
 /// The thread is not joined, and is not tokio's, because a server that hangs must not keep the process from exiting. It holds no store
 /// open, and a claim that it makes late is still one of this directory.
-fn renew_once(node: &NodeCore, holder: Holder) -> impl Future<Output = Result<(), String>> + use<> {
+fn renew_once(node: &NodeCore, holder: Holder, is_running: bool) -> impl Future<Output = Result<(), String>> + use<> {
     let id = node.id();
     let claims = Arc::clone(&node.state_files.claims);
     let events = Arc::downgrade(&node.events);
@@ -77,7 +75,7 @@ fn renew_once(node: &NodeCore, holder: Holder) -> impl Future<Output = Result<()
     let renew = move || {
         let mut result = Ok(());
         for claim in claims.iter() {
-            let Err(refusal) = claim.renew(holder) else { continue };
+            let Err(refusal) = claim.renew(holder, is_running) else { continue };
             let is_taken = matches!(refusal, Refusal::Taken);
             let why = claim.explain(refusal).to_string();
             if is_taken && let Some(events) = events.upgrade() {

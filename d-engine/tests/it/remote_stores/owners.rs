@@ -58,18 +58,22 @@ async fn a_clone_of_a_running_node_is_out_of_date_after_its_next_write_or_its_sh
     let site = Site::new();
     let node = ready(builder(&site.server, &site.node, false)).await;
     let first = site.clone_volume("first");
-    let cloned = site.label();
-    let count = |label: &str| u64::from_str_radix(label.split(' ').nth(2).unwrap(), 16).unwrap();
-    // One renewal may have been in flight.
-    while count(&site.label()) < count(&cloned) + 2 {
-        node.put("key", "x").await.unwrap();
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-    }
+    node.put("key", "x").await.unwrap();
     assert!(site.refusal(&first).await.contains("another directory has claimed"));
     let second = site.clone_volume("second");
     node.shutdown().await.unwrap();
     assert!(site.refusal(&second).await.contains("another directory has claimed"));
     site.start(&site.node).await;
+}
+
+#[tokio::test]
+async fn a_volume_that_moves_after_a_crash_needs_no_step() {
+    let site = Site::new();
+    let node = ready(builder(&site.server, &site.node, false)).await;
+    node.put("key", "x").await.unwrap();
+    // Unlike a shutdown, this leaves the claim open.
+    drop(node);
+    site.start(&site.clone_volume("moved")).await;
 }
 
 #[tokio::test]
@@ -168,7 +172,7 @@ impl Site {
         copy
     }
 
-    /// In a clone of a volume, the claim file has the inode and the birth time that it records.
+    /// In a clone of a volume, the claim file has the inode and the birth time that it records, but is on another device.
     fn clone_volume(&self, name: &str) -> PathBuf {
         let clone = self.copy(name);
         let path = clone.join(CLAIM);
@@ -177,7 +181,12 @@ impl Site {
         let text = fs::read_to_string(&path).unwrap();
         let store = text.split(' ').nth(1).unwrap();
         let header = format!("1 {store} {:x} {born:x}", std::os::unix::fs::MetadataExt::ino(&file));
-        fs::write(&path, format!("{header:63}{}", &text[63..])).unwrap();
+        let runs = text.lines().skip(1).map(|line| match line.trim_end().rsplit_once(' ') {
+            Some((claim, place)) if place != "0" => format!("{claim} 1"),
+            _ => line.to_owned(),
+        });
+        let lines = std::iter::once(header).chain(runs).map(|line| format!("{line:63}\n"));
+        fs::write(&path, lines.collect::<String>()).unwrap();
         clone
     }
 
