@@ -378,7 +378,7 @@ impl Consensus {
                 // This blocks, but the node has failed, and the marker must exist before anybody restarts it.
                 events.mark_damage(Damage::Lost, why);
             } else if core.is_ahead_of_leader() {
-                events.mark_ahead(why);
+                events.mark_ahead(status.identity, why);
             }
             self.jobs.push(ApplyJob::Fail { why: why.clone() });
         }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock};
 
 use d_engine_api::FailureKind;
-use d_engine_core::Error;
+use d_engine_core::{Error, Identity};
 use d_engine_raft::Input;
 
 use super::EventLoop;
@@ -37,10 +37,11 @@ impl EventLoop {
     }
 
     /// Marks the data directory of a node that has stopped because it is ahead of its leader. Blocks until the marker is durable.
-    pub(crate) fn mark_ahead(&self, why: &str) {
+    pub(crate) fn mark_ahead(&self, identity: Identity, why: &str) {
         self.failures.fatal.get_or_init(|| FailureKind::Ahead);
         tracing::error!(why, "this node has failed and is no longer participating in the cluster");
-        if let Some(Err(error)) = self.journal.dir.as_ref().map(|dir| dir.within(|dir| ahead::mark(dir, why))) {
+        if let Some(Err(error)) = self.journal.dir.as_ref().map(|dir| dir.within(|dir| ahead::mark(dir, identity, why)))
+        {
             tracing::error!(%error, "cannot mark the data directory; do not restart this node while the cluster has no leader");
         }
     }

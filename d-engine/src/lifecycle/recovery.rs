@@ -66,11 +66,12 @@ pub(crate) fn recover(
     let dir = &config.node.data_dir;
     let repair = if stores.is_volatile { Ok(None) } else { Marker::read(dir) };
     let repair = repair.map_err(StartupStep::OpeningDirectory.failed())?;
-    let ahead = if stores.is_volatile { Ok(None) } else { ahead::read(dir) };
-    let ahead = ahead.map_err(StartupStep::OpeningDirectory.failed())?;
     let stage = repair.as_ref().map(|marker| marker.stage);
     let hard_state = unless_panic(dir, || stores.meta.load_hard_state());
     let hard_state = hard_state.map_err(StartupStep::ReadingHardState.failed())?;
+    let identity = hard_state.and_then(|state| state.identity);
+    let ahead = if stores.is_volatile { Ok(None) } else { ahead::read(dir, identity) };
+    let ahead = ahead.map_err(StartupStep::OpeningDirectory.failed())?;
     let check_version = |needed| {
         check_version(stores.machine, "the data directory", needed).map_err(StartupStep::StartingMachine.failed())
     };

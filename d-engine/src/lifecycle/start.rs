@@ -28,7 +28,7 @@ use crate::apply::{Applier, ApplyQueue};
 use crate::backend::Storage;
 use crate::consensus::{self, Consensus};
 use crate::damage::progress::ProgressFile;
-use crate::damage::{Journal, Marker, Method, Stage};
+use crate::damage::{Journal, Marker, Method, Stage, ahead};
 use crate::data_dir::identity_file::Expected;
 use crate::disk::delay::DiskDelay;
 use crate::disk::hard_state::RememberedMeta;
@@ -141,6 +141,11 @@ async fn run(setup: Setup) -> Started {
             if let Some(Err(error)) = held.first().map(|dir| dir.within(crate::data_dir::stale::remove)) {
                 tracing::warn!(%error, "cannot delete the key-value data of the last run; will retry at the next start");
             }
+            if let Some(owner) = recovered.hard_state.and_then(|state| state.identity)
+                && let Some(Err(error)) = held.first().map(|dir| dir.within(|dir| ahead::remove_foreign(dir, owner)))
+            {
+                tracing::warn!(%error, "cannot remove another incarnation's marker; will retry at the next start");
+            }
             finish_repair(&journal, recovered.repair.as_ref());
             let state = State { machine: &*machine, log: &*log, snapshots: &recovered.snapshots, runtime: &runtime };
             let applied = recovered.applied.at.index;
@@ -169,7 +174,7 @@ async fn run(setup: Setup) -> Started {
     };
     let events = Arc::new(EventLoop::new(bounds).with_journal(journal));
     if let Some(why) = &recovered.ahead {
-        events.mark_ahead(why);
+        events.mark_ahead(core.status(clock.now()).identity, why);
     }
     let view = Arc::new(View::new(core.status(clock.now()), hello(&config)).with_versions(versions));
     if let Some(dir) = &dir {

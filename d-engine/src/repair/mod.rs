@@ -261,7 +261,7 @@ struct Repair<'a> {
 impl<'a> Repair<'a> {
     fn new(Unstarted { config, router, notice }: Unstarted<'a>, marker: Marker) -> Result<Self, StartupError> {
         let dir = &config.node.data_dir;
-        if let Some(ahead) = ahead::read(dir).map_err(StartupStep::OpeningDirectory.failed())? {
+        if let Some(ahead) = ahead::read(dir, None).map_err(StartupStep::OpeningDirectory.failed())? {
             return Err(StartupError::Damaged { why: format!("{}. It is not repaired, because {ahead}", marker.why) });
         }
         let lock = crate::util::fs::lock(dir, dir).map_err(StartupStep::RepairingDirectory.failed())?;

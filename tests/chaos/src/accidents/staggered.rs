@@ -49,10 +49,10 @@ pub(super) fn restore(site: &mut Site, copying: Copying) -> io::Result<()> {
     site.machine(2).power_off()?;
     site.machine(AHEAD).stop()?;
     check_archive(site)?;
-    fs::remove_file(site.machine(AHEAD).data().join("AHEAD"))?;
-    MAJORITY
-        .into_iter()
-        .try_for_each(|node| site.machine(node).uncover_volume().and_then(|()| site.machine(node).power_on()))
+    MAJORITY.into_iter().try_for_each(|node| site.machine(node).uncover_volume())?;
+    // The marker must not stop another incarnation.
+    fs::rename(site.machine(AHEAD).data().join("AHEAD"), site.machine(1).data().join("AHEAD"))?;
+    MAJORITY.into_iter().try_for_each(|node| site.machine(node).power_on())
 }
 
 /// Leaves node 3 off, and returns its last index.
