@@ -33,6 +33,8 @@ pub use machine::KvStateMachine;
 #[doc(hidden)]
 pub use snapshot::checkpoint;
 pub use snapshot::inspect::SnapshotContent;
+#[doc(hidden)]
+pub use snapshot::keys::SnapshotKeys;
 pub use snapshot::portable::{INSTALL_IN_PLACE_BYTES, SNAPSHOT_FILE};
 pub use snapshot::search::checkpoint_position;
 pub use snapshot::seed::Seed;

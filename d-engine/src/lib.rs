@@ -322,6 +322,8 @@ pub mod state_machine {
         KEY_VALUE_MACHINE, LogId, Result, SnapshotChecksum, SnapshotMetadata, SnapshotView, StateDigest, StateMachine,
         WatchSink, async_trait,
     };
+    #[doc(hidden)]
+    pub use d_engine_kv::SnapshotKeys;
     /// Low-level: applications that work on bytes. Most programs use the typed `d_engine::app` instead.
     ///
     pub use d_engine_kv::app;

@@ -1,6 +1,7 @@
 //! Commands that save a cluster's state as an archive, and create a new cluster from an archive, a surviving directory or a database.
 
 pub(crate) mod adopt;
+mod diff;
 pub(crate) mod inspect;
 pub(crate) mod recover;
 mod restore;
@@ -33,6 +34,7 @@ pub(crate) enum Snapshot {
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
+    Diff(diff::Diff),
     Restore(restore::Restore),
     /// Takes a snapshot on the node at the first endpoint, which allows that node to purge its log
     Make(ClientArguments),
@@ -42,6 +44,7 @@ pub(crate) async fn snapshot(command: Snapshot) -> Result<(), Failure> {
     match command {
         Snapshot::Save(arguments) => save::save(arguments).await,
         Snapshot::Inspect { file, output } => inspect::inspect(&file, output).await,
+        Snapshot::Diff(arguments) => diff::diff(arguments),
         Snapshot::Restore(arguments) => restore::restore(arguments).await,
         Snapshot::Make(client) => {
             let endpoint = client.endpoints.first().cloned().unwrap_or_default();

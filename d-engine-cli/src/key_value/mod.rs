@@ -22,6 +22,7 @@ use d_engine_net::{ClientError, ReadMode};
 use crate::common::failure::{Failure, OrFail as _};
 use crate::common::input::{Spelling, spelled};
 use crate::common::text::shown;
+pub(crate) use transfer::format::line as export_line;
 
 /// Commands about keys. Each is one of the binary's own, and stands below `kv` too, where users of consul look for it.
 #[derive(Debug, Subcommand)]

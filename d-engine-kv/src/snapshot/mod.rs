@@ -2,6 +2,7 @@
 
 pub mod checkpoint;
 pub(crate) mod inspect;
+pub(crate) mod keys;
 pub(crate) mod portable;
 pub(crate) mod replica;
 pub(crate) mod search;

@@ -51,7 +51,7 @@ pub(super) struct Conversion {
 type Accept<'a> = &'a mut dyn FnMut(Pair, Option<&str>) -> Result<(), String>;
 
 /// One JSON object: `key` and `value` as text, or `key_base64` and `value_base64` for bytes that are none.
-pub(super) fn line(key: &[u8], value: &[u8]) -> serde_json::Result<String> {
+pub(crate) fn line(key: &[u8], value: &[u8]) -> serde_json::Result<String> {
     #[derive(Serialize)]
     struct Line<'a> {
         #[serde(skip_serializing_if = "Option::is_none")]

@@ -4,6 +4,6 @@ mod consul;
 #[cfg(feature = "etcd")]
 mod etcd;
 pub(crate) mod export;
-mod format;
+pub(super) mod format;
 pub(crate) mod import;
 mod notes;
