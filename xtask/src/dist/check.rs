@@ -14,6 +14,7 @@ use crate::{Failed, run};
 
 mod cluster;
 mod containers;
+mod kubectl;
 mod kubernetes;
 mod machine;
 mod manifests;
@@ -22,6 +23,7 @@ mod names;
 mod network;
 mod package;
 mod pod;
+mod rehearsal;
 mod runbook;
 mod stateful_set;
 

@@ -8,25 +8,30 @@ use serde_json::Value;
 use super::cluster::Cluster;
 use super::names::Names;
 use super::network::{HOSTS_MAX, Network, hosts};
+use super::rehearsal::Rehearsal;
 use super::stateful_set::StatefulSet;
 use super::{PLACE, eventually, migration, output, passed, read, runbook, shell};
+use crate::book::session::Session;
 
 /// Replaces `kubectl` in the manual's commands: stores each secret as a directory in `secrets`.
 const KUBECTL: &str = r#"kubectl() {
+    [ "$*" != "apply -f -" ] || { cat >/dev/null; return; }
     [ "$1 $2 $3" = "create secret generic" ] || return 1
     secret=secrets/$4; shift 4; mkdir -p $secret
-    for flag; do path=${flag#--from-file=}; if [ -d $path ]; then cp $path/* $secret; else cp $path $secret; fi; done
+    for flag; do [[ $flag != --from-file=* ]] || cp ${flag#--from-file=} $secret; done
 }"#;
 
 pub(super) fn check(binary: &Path, network: &Network, names: &Names) -> Result<(), String> {
     let overlay = |name| StatefulSet::new(name, binary, network, names);
 
     let base = overlay("base")?;
-    let mut cluster = bootstrap(&base, &runbook::commands("deploy.md", "Kubernetes")?.concat())?;
+    let mut cluster = bootstrap(&base, &runbook::commands("deploy.md", "Kubernetes")?)?;
     base.turn_access_on(&cluster)?;
-    for procedure in ["Restore on Kubernetes", "Recover on Kubernetes"] {
+    for (procedure, label) in [("Restore on Kubernetes", "restore-1"), ("Recover on Kubernetes", "recovery-1")] {
         let before = runbook::put(&cluster, "before")?;
-        base.follow(&mut cluster, &runbook::commands("disaster.md", procedure)?.concat())?;
+        let blocks =
+            [runbook::commands("disaster.md", procedure)?, runbook::commands("disaster.md", "Start the pods")?];
+        base.follow(&mut cluster, label, &blocks.concat())?;
         runbook::check_rebuilt(&cluster, before)?;
     }
     back_up(&base, &mut cluster)?;
@@ -36,10 +41,10 @@ pub(super) fn check(binary: &Path, network: &Network, names: &Names) -> Result<(
     migration::check(&overlay("etcd")?)?;
     passed("those of kubernetes/etcd take over etcd's keys, revisions and leases as docs/etcd-import.md says");
 
-    let lines = runbook::commands("deploy.md", "TLS")?.concat();
+    let blocks = runbook::commands("deploy.md", "TLS")?;
     let (secrets, deployment) =
-        lines.split_at(lines.iter().take_while(|line| !line.starts_with("kubectl apply")).count());
-    create_secrets(binary, &secrets.join("\n"))?;
+        blocks.split_at(blocks.iter().take_while(|block| !block.starts_with("kubectl apply")).count());
+    create_secrets(binary, secrets)?;
     network.switch_to_ipv6()?;
     let tls = overlay("tls")?;
     let cluster = bootstrap(&tls, deployment)?;
@@ -61,9 +66,9 @@ pub(super) fn check(binary: &Path, network: &Network, names: &Names) -> Result<(
 }
 
 /// Starts three pods with empty volumes.
-fn bootstrap<'a>(set: &'a StatefulSet<'_>, lines: &[String]) -> Result<Cluster<'a>, String> {
+fn bootstrap<'a>(set: &'a StatefulSet<'_>, blocks: &[String]) -> Result<Cluster<'a>, String> {
     let mut cluster = set.cluster();
-    set.follow(&mut cluster, lines)?;
+    set.follow(&mut cluster, "", blocks)?;
     cluster.prove()?;
     for host in hosts() {
         set.wait_until_ready(&cluster, host)?;
@@ -78,8 +83,8 @@ fn back_up(set: &StatefulSet<'_>, cluster: &mut Cluster<'_>) -> Result<(), Strin
         let inside = set.root(host).join("tmp/bucket");
         shell(&format!("install -d -o 65532 {PLACE}/bucket {0} && mount --bind {PLACE}/bucket {0}", inside.display()))?;
     }
-    let lines = runbook::commands("deploy.md", "Backup")?.concat();
-    set.follow(cluster, &lines.iter().map(|line| line.replace("s3://", "file:///tmp/")).collect::<Vec<_>>())?;
+    let blocks = runbook::commands("deploy.md", "Backup")?;
+    set.follow(cluster, "", &blocks.iter().map(|block| block.replace("s3://", "file:///tmp/")).collect::<Vec<_>>())?;
     cluster.ask(1, &["status"], "is up to date").map(drop)
 }
 
@@ -148,9 +153,10 @@ fn wait_for_voters(set: &StatefulSet<'_>, cluster: &Cluster<'_>, replicas: usize
 }
 
 /// Runs the manual's commands for TLS.
-fn create_secrets(binary: &Path, commands: &str) -> Result<(), String> {
-    let script = format!("cd {PLACE}\nPATH={}:$PATH\n{KUBECTL}\n{commands}", binary.with_file_name("").display());
-    output(Command::new("bash").args(["-euc", &script])).map(drop)
+fn create_secrets(binary: &Path, blocks: &[String]) -> Result<(), String> {
+    let mut session = Session::isolated(Command::new("bash"))?;
+    session.paste(&format!("cd {PLACE}\nPATH={}:$PATH\n{KUBECTL}", binary.with_file_name("").display()))?;
+    blocks.iter().try_for_each(|block| Rehearsal::default().paste(&mut session, block).map(drop))
 }
 
 /// Fetches a pod's metrics with the settings of the scrape configuration.

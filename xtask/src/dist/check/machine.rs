@@ -37,6 +37,7 @@ mount --bind {PLACE}/shared mnt/backup
 mkdir -m 700 srv/operator
 cp -R '{}' srv/scripts
 cp -R '{}' srv/operator
+cp '{}' srv
 for file in '{}' '{}'; do
     to=srv/operator/${{file##*/}}
     touch $to
@@ -44,6 +45,7 @@ for file in '{}' '{}'; do
 done",
             scripts().display(),
             crate::root().join("deploy").display(),
+            crate::root().join("docs/disk-space.md").display(),
             packages[0].display(),
             packages[1].display(),
         ))?;

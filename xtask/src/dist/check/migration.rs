@@ -29,12 +29,12 @@ pub(super) fn check(set: &StatefulSet<'_>) -> Result<(), String> {
     etcd.ask(1, &["put", "/colour", "green"], "OK")?;
     let expected = records(&etcd.ask(1, &GET_ALL, "kvs")?)?;
 
-    let mut lines = runbook::commands("etcd-import.md", "Move on Kubernetes")?.concat();
-    for line in &mut lines {
-        *line = line.replace("kubernetes/etcd", &format!("kubernetes/{}", set.overlay));
+    let mut blocks = runbook::commands("etcd-import.md", "Move on Kubernetes")?;
+    for block in &mut blocks {
+        *block = block.replace("kubernetes/etcd", &format!("kubernetes/{}", set.overlay));
     }
     let mut cluster = set.cluster();
-    set.follow(&mut cluster, &lines)?;
+    set.follow(&mut cluster, "move-1", &blocks)?;
     drop(etcd);
 
     for host in hosts() {

@@ -6,6 +6,7 @@ use std::path::Path;
 use super::machine::{self, Machine};
 use super::network::Network;
 use super::passed;
+use super::rehearsal::Rehearsal;
 use super::runbook::{self, Block};
 use crate::book::transcripts;
 
@@ -19,13 +20,15 @@ struct Step {
 enum Action {
     NewMachine,
     LogIn,
-    Paste(Block),
+    /// A block, and what it prints if it refuses to run twice.
+    Paste(Block, Option<String>),
     Run(String),
     Passed(String),
 }
 
 pub(super) fn check(package: &Path, binary: &Path, network: &Network) -> Result<(), String> {
     let mut machines = BTreeMap::new();
+    let mut failures = 0;
     for Step { line, hosts, action } in scenario()? {
         if let Action::Passed(claim) = &action {
             passed(claim);
@@ -37,7 +40,9 @@ pub(super) fn check(package: &Path, binary: &Path, network: &Network) -> Result<
                         .map(|machine| drop(machines.insert(host, machine)))
                 }
                 (Action::LogIn, Some(machine)) => Machine::log_in(machine, network, host),
-                (Action::Paste(block), Some(machine)) => paste(machine, block),
+                (Action::Paste(block, refusal), Some(machine)) => {
+                    paste(machine, block, refusal.as_deref()).map(|steps| failures += steps)
+                }
                 (Action::Run(commands), Some(machine)) => machine.session.paste(commands).map(drop),
                 _ => Err("no such machine".to_owned()),
             };
@@ -48,16 +53,19 @@ pub(super) fn check(package: &Path, binary: &Path, network: &Network) -> Result<
             }
         }
     }
+    passed(&format!("the blocks have stopped at each of {failures} failed steps, and were pasted twice"));
     Ok(())
 }
 
-fn paste(machine: &mut Machine, block: &Block) -> Result<(), String> {
-    if block.is_transcript {
-        transcripts::check(&mut machine.session, &block.text)?;
+/// Returns the number of steps that were made to fail.
+fn paste(machine: &mut Machine, block: &Block, refusal: Option<&str>) -> Result<usize, String> {
+    const CHECK: &str = "check_machine";
+    let steps = if block.is_transcript {
+        transcripts::check(&mut machine.session, &block.text).map(|()| 0)?
     } else {
-        machine.session.paste(&block.text)?;
-    }
-    machine.session.paste("check_machine").map(drop)
+        Rehearsal { after_failure: CHECK, refusal, ..Rehearsal::default() }.paste(&mut machine.session, &block.text)?
+    };
+    machine.session.paste(CHECK).map(|_| steps)
 }
 
 fn scenario() -> Result<Vec<Step>, String> {
@@ -81,10 +89,11 @@ fn parse(line: usize, text: &str) -> Option<Step> {
         ("new", "shell") => Action::LogIn,
         ("$", commands) => Action::Run(commands.to_owned()),
         ("paste", block) => {
+            let (block, refusal) = block.split_once(" | ").map_or((block, None), |(block, text)| (block, Some(text)));
             let (file, block) = block.split_once(": ")?;
             let (heading, number) = block.rsplit_once(" #").unwrap_or((block, "1"));
             let mut blocks = runbook::blocks(file).ok()?.into_iter().filter(|block| block.heading == heading);
-            Action::Paste(blocks.nth(number.parse::<usize>().ok()?.checked_sub(1)?)?)
+            Action::Paste(blocks.nth(number.parse::<usize>().ok()?.checked_sub(1)?)?, refusal.map(str::to_owned))
         }
         _ => return None,
     };
@@ -107,13 +116,21 @@ mod tests {
     #[test]
     fn every_block_of_the_runbooks_is_run() {
         // `kubernetes.rs` follows these sections, except that `containers.rs` stands in for Docker.
-        let elsewhere = ["Container", "Kubernetes", "TLS", "Backup", "Restore on Kubernetes", "Recover on Kubernetes"];
+        let elsewhere = [
+            "Container",
+            "Kubernetes",
+            "TLS",
+            "Backup",
+            "Restore on Kubernetes",
+            "Recover on Kubernetes",
+            "Start the pods",
+        ];
         // This needs a binary with a remote backend; the PostgreSQL example's tests run it.
         let elsewhere = [&elsewhere[..], &["Clean up stores on a server"]].concat();
         let steps = scenario().unwrap();
         for file in ["deploy.md", "operations.md", "upgrade.md", "continuous-backup.md", "disaster.md"] {
             for block in runbook::blocks(file).unwrap() {
-                let is_pasted = steps.iter().any(|step| matches!(&step.action, Action::Paste(it) if *it == block));
+                let is_pasted = steps.iter().any(|step| matches!(&step.action, Action::Paste(it, _) if *it == block));
                 assert!(
                     is_pasted || elsewhere.contains(&block.heading.as_str()),
                     "add this block of {file} to xtask/src/dist/check/machine/scenario.txt: {block:#?}"

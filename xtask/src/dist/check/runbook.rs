@@ -15,7 +15,10 @@ pub(super) struct Block {
 
 /// Returns the `sh` and `console` blocks of a page.
 pub(super) fn blocks(file: &str) -> Result<Vec<Block>, String> {
-    let page = read(&format!("../docs/{file}"))?;
+    read(&format!("../docs/{file}")).map(|page| blocks_in(&page))
+}
+
+fn blocks_in(page: &str) -> Vec<Block> {
     let mut lines = page.lines();
     let mut heading = "";
     let mut blocks = Vec::new();
@@ -29,14 +32,12 @@ pub(super) fn blocks(file: &str) -> Result<Vec<Block>, String> {
             }
         }
     }
-    Ok(blocks)
+    blocks
 }
 
-/// Returns the commands of each block under a heading. Continued lines are joined.
-pub(super) fn commands(file: &str, heading: &str) -> Result<Vec<Vec<String>>, String> {
-    let found = blocks(file)?.into_iter().filter(|block| block.heading == heading);
-    let found: Vec<_> =
-        found.map(|block| block.text.replace("\\\n", "").lines().map(str::to_owned).collect()).collect();
+/// Returns the text of each block under a heading.
+pub(super) fn commands(file: &str, heading: &str) -> Result<Vec<String>, String> {
+    let found: Vec<_> = blocks(file)?.into_iter().filter(|it| it.heading == heading).map(|it| it.text).collect();
     if found.is_empty() { Err(format!("docs/{file} has no commands under {heading:?}")) } else { Ok(found) }
 }
 
@@ -56,5 +57,68 @@ pub(super) fn check_rebuilt(cluster: &Cluster<'_>, before: u64) -> Result<(), St
     match put(cluster, "rebuilt")? {
         after if after > before + 1_000 => Ok(()),
         after => Err(cluster.report(&format!("revision {after} follows {before} without a jump"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::path::PathBuf;
+
+    use super::*;
+
+    /// The first words of blocks that list independent commands to choose from.
+    const MENUS: &[&str] = &[
+        "d-engine demo ",
+        "d-engine config init ",
+        "d-engine import etcd ",
+        "consul kv export ",
+        "d-engine up --etcd ",
+        "d-engine status ",
+        "d-engine serve --data n1 --log ",
+        "target/debug/my-engine serve ",
+        ".ci/install clients ",
+    ];
+
+    /// The manual, and the READMEs of the crates, examples and templates.
+    fn pages() -> Vec<PathBuf> {
+        let entries = |dir: &str| fs::read_dir(crate::root().join(dir)).unwrap().map(|entry| entry.unwrap().path());
+        let readmes = [".", "examples", "templates"].into_iter().flat_map(entries).map(|dir| dir.join("README.md"));
+        let pages = entries("docs").chain(readmes).chain([crate::root().join("README.md")]);
+        pages.filter(|page| page.is_file() && page.extension().is_some_and(|it| it == "md")).collect()
+    }
+
+    /// Returns a command after whose failure the block would continue, unless that does no harm.
+    fn unchecked_command(block: &str) -> Option<&str> {
+        let lines = block.lines().map(|line| line.split("  #").next().unwrap().trim());
+        let lines: Vec<&str> = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+        if matches!(lines[..], ["(", options, .., ")"] if options.starts_with("set -e")) {
+            return None;
+        }
+        let is_continued = |line: &str| line.ends_with(['&', '\\']);
+        let is_assignment = |line: &str| line.starts_with("export ") || line.split(' ').all(|word| word.contains('='));
+        let is_harmless =
+            |line: &str| is_assignment(line) || line.starts_with("cargo ") && !line.starts_with("cargo new ");
+        lines.split_last()?.1.iter().copied().find(|line| !is_continued(line) && !is_harmless(line))
+    }
+
+    #[test]
+    fn no_block_of_the_manual_or_a_readme_continues_after_a_failure() {
+        let mut found = Vec::new();
+        for page in pages() {
+            for block in blocks_in(&fs::read_to_string(&page).unwrap()) {
+                if !block.is_transcript && !MENUS.iter().any(|menu| block.text.starts_with(menu)) {
+                    found.extend(unchecked_command(&block.text).map(|line| format!("{}: {line}", page.display())));
+                }
+            }
+        }
+        assert!(found.is_empty(), "end these lines with &&, or put the block into ( set -e … ):\n{}", found.join("\n"));
+    }
+
+    #[test]
+    fn only_a_chain_or_a_subshell_counts_as_checked() {
+        assert_eq!(unchecked_command("a &&   # why\ncd b\nrm c\n"), Some("cd b"));
+        assert_eq!(unchecked_command("# Where\n(\nset -e\na\nb\n)\n"), None);
+        assert_eq!(unchecked_command("export A=1\na \\\n  --flag &&\nb\n"), None);
     }
 }

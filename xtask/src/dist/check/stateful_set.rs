@@ -10,21 +10,20 @@ use super::manifests::{CLIENT_SERVICE, render};
 use super::names::Names;
 use super::network::{HOSTS_MAX, Network, hosts};
 use super::pod::Pod;
-use super::{PLACE, eventually, output, shell};
+use super::rehearsal::Rehearsal;
+use super::{PLACE, eventually, kubectl, output, shell};
 use crate::book::session::Session;
 
 /// The resolver options of a pod in the namespace `default`.
 const RESOLVER: &str = "search default.svc.cluster.local svc.cluster.local cluster.local\\noptions ndots:5";
 const DOMAIN: &str = "default.svc.cluster.local";
 
-/// Replaces `kubectl exec [-i] POD -- d-engine` with the function that has the pod's name.
-const KUBECTL_EXEC: &str = r#"kubectl() {
-    [ "$1" = exec ]; shift
-    if [ "$1" = -i ]; then shift; "$1" "${@:4}"; else "$1" "${@:4}" </dev/null; fi
-}"#;
+/// Runs `d-engine` on the workstation, whose forwarded port is emulated by sharing the network of pod 1.
+const WORKSTATION: &str = r#"d-engine() { ip netns exec host1 chroot . /usr/bin/d-engine "$@"; }"#;
 
-/// Runs `d-engine` on the workstation, which shares a pod's network while a port is forwarded.
-const WORKSTATION: &str = r#"forward=; d-engine() { $forward chroot . /usr/bin/d-engine "$@"; }"#;
+/// The first words of a line in the blocks that refuse to run twice, and what they then print.
+const REFUSALS: [(&str, &str); 2] =
+    [("d-engine snapshot save", "already exists"), ("[ ! -e ~/", "has been used already")];
 
 pub(super) struct StatefulSet<'a> {
     pub(super) overlay: &'a str,
@@ -35,6 +34,8 @@ pub(super) struct StatefulSet<'a> {
     entry: Vec<String>,
     /// Each pod's arguments in the overlay that was applied last.
     arguments: RefCell<Vec<Vec<String>>>,
+    /// The overlay whose pods are running.
+    applied: RefCell<Option<String>>,
     /// The variables that the pods take from a secret.
     variables: RefCell<Vec<(String, String)>>,
     /// The admin token, which only the clients have.
@@ -59,6 +60,7 @@ impl<'a> StatefulSet<'a> {
             image,
             entry,
             arguments,
+            applied: RefCell::default(),
             variables: RefCell::default(),
             token: OnceCell::new(),
             application,
@@ -103,61 +105,61 @@ impl<'a> StatefulSet<'a> {
         self.token.set(token.trim().to_owned()).map_err(|_| "access control is on already".to_owned())
     }
 
-    /// Runs the lines of a procedure in the manual.
-    pub(super) fn follow(&self, cluster: &mut Cluster<'_>, lines: &[String]) -> Result<(), String> {
+    /// Rehearses the blocks of a procedure in the manual. `label` is the operator's choice of `LABEL`.
+    pub(super) fn follow(&self, cluster: &mut Cluster<'_>, label: &str, blocks: &[String]) -> Result<(), String> {
         let pods = hosts().map(|host| shell_function(host, &self.exec(host, &self.root(host))));
         let mut bash = Command::new("bash");
-        bash.env_clear().env("PATH", crate::etcd::path()).env("ENGINE", "redb").current_dir(&self.workstation);
-        bash.envs(self.token.get().map(|token| ("D_ENGINE_TOKEN", token))).args(["-uo", "pipefail"]);
+        bash.env_clear().env("PATH", crate::etcd::path()).env("HOME", &self.workstation).current_dir(&self.workstation);
+        bash.envs([("ENGINE", "redb"), ("LABEL", label)]).envs(self.token.get().map(|token| ("D_ENGINE_TOKEN", token)));
         let mut session = Session::isolated(bash)?;
-        session.paste(&format!("{KUBECTL_EXEC}\n{WORKSTATION}\n{}", pods.collect::<String>()))?;
-        let mut is_idle = false;
-        for line in lines {
-            let words: Vec<&str> = line.split(' ').collect();
-            match words[..] {
-                ["kubectl", "scale", "statefulset", "d-engine", "--replicas=0"] => {
-                    hosts().try_for_each(|host| cluster.stop(host))?;
-                }
-                // The pods have stopped already, and etcd listens on loopback.
-                ["kubectl", "wait", "--for=delete", ..] | ["kubectl", "port-forward", "etcd-0", "2379", "&"] => {}
-                ["kubectl", "delete", "pvc", ..] => hosts()
-                    .filter(|host| line.contains(&format!(" data-d-engine-{host}")))
-                    .try_for_each(|host| self.delete_claim(host))?,
-                ["kubectl", "apply", "-k", path] => {
-                    let overlay = path.trim_start_matches("deploy/kubernetes/");
-                    is_idle = overlay == "maintenance";
-                    self.arguments.replace(arguments(overlay, &render(overlay)?)?);
-                    hosts().try_for_each(|host| cluster.start(host))?;
-                }
-                ["kubectl", "rollout", "status", ..] if is_idle => {
-                    for host in hosts() {
-                        let status = ["status", "--endpoints=127.0.0.1:9099"];
-                        eventually(|| output(self.exec(host, &self.root(host)).args(status)))
-                            .map_err(|why| cluster.report(&why))?;
-                    }
-                }
-                ["kubectl", "rollout", "status", ..] => {
-                    hosts().try_for_each(|host| self.wait_until_ready(cluster, host))?;
-                }
-                ["kubectl", "rollout", "restart", "statefulset", "d-engine"] => {
-                    for host in hosts().rev() {
-                        cluster.stop(host)?;
-                        cluster.start(host)?;
-                        self.wait_until_ready(cluster, host)?;
-                    }
-                }
-                ["kubectl", "create", "secret", "generic", name, ..] if self.pod.takes_variables_from(name) => {
-                    let pairs = words.iter().filter_map(|word| word.strip_prefix("--from-literal=")?.split_once('='));
-                    self.variables.replace(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect());
-                }
-                ["kubectl", "port-forward", "d-engine-1", "9081", "&"] => {
-                    drop(session.paste("forward='ip netns exec host1'")?)
-                }
-                ["kill", "$!"] => drop(session.paste("forward=")?),
-                _ => drop(session.paste(line).map_err(|why| cluster.report(&why))?),
+        session.paste(&format!("{}\n{WORKSTATION}\n{}", kubectl::function(), pods.collect::<String>()))?;
+        let operator =
+            move || blocks.iter().try_for_each(|block| rehearsal_of(block).paste(&mut session, block).map(drop));
+        kubectl::serve(operator, |words| self.kubectl(cluster, words)).map_err(|why| cluster.report(&why))
+    }
+
+    fn kubectl(&self, cluster: &mut Cluster<'_>, words: &[&str]) -> Result<(), String> {
+        match words {
+            ["scale", "statefulset", "d-engine", "--replicas=0"] => {
+                self.applied.take();
+                hosts().try_for_each(|host| cluster.stop(host))
             }
+            // The pods have stopped already.
+            ["wait", "--for=delete", ..] => Ok(()),
+            ["delete", "pvc", claims @ ..] => hosts()
+                .filter(|host| claims.contains(&format!("data-d-engine-{host}").as_str()))
+                .try_for_each(|host| self.delete_claim(host)),
+            ["apply", "-k", path] => {
+                let overlay = path.trim_start_matches("deploy/kubernetes/");
+                match self.applied.replace(Some(overlay.to_owned())) {
+                    Some(running) if running == overlay => return Ok(()),
+                    Some(running) => return Err(format!("the pods of {running} are still running")),
+                    None => {}
+                }
+                self.arguments.replace(arguments(overlay, &render(overlay)?)?);
+                hosts().try_for_each(|host| cluster.start(host))
+            }
+            ["rollout", "status", ..] if self.applied.borrow().as_deref() == Some("maintenance") => {
+                let status = ["status", "--endpoints=127.0.0.1:9099"];
+                hosts().try_for_each(|host| {
+                    eventually(|| output(self.exec(host, &self.root(host)).args(status))).map(drop)
+                })
+            }
+            ["rollout", "status", ..] => hosts().try_for_each(|host| self.wait_until_ready(cluster, host)),
+            ["rollout", "restart", "statefulset", "d-engine"] => hosts().rev().try_for_each(|host| {
+                cluster.stop(host)?;
+                cluster.start(host)?;
+                self.wait_until_ready(cluster, host)
+            }),
+            ["create", "secret", "generic", name, flags @ ..]
+                if self.pod.takes_variables_from(name) && flags.contains(&"--dry-run=client") =>
+            {
+                let pairs = flags.iter().filter_map(|word| word.strip_prefix("--from-literal=")?.split_once('='));
+                self.variables.replace(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect());
+                Ok(())
+            }
+            _ => Err(format!("this stand-in does not support: kubectl {}", words.join(" "))),
         }
-        Ok(())
     }
 
     /// Waits for the pod's probes to pass, and then points the Service for applications at it.
@@ -201,6 +203,16 @@ impl<'a> StatefulSet<'a> {
         command.args(&self.entry);
         command
     }
+}
+
+fn rehearsal_of(block: &str) -> Rehearsal<'static> {
+    let refusal = REFUSALS.iter().find(|(start, _)| block.lines().any(|line| line.starts_with(start)));
+    let mut rehearsal = Rehearsal { refusal: refusal.map(|(_, text)| *text), ..Rehearsal::default() };
+    // `docs/etcd-import.md` leaves this to the operator.
+    if block.contains("< etcd.db") {
+        rehearsal.after_failure = "kubectl delete pvc data-d-engine-{1..3}";
+    }
+    rehearsal
 }
 
 /// The overlays of the runbooks get the arguments that `docs/deploy.md` gives for redb.

@@ -81,6 +81,9 @@ backed_up() {
 note_revision() { number revision d-engine get colour >/mnt/backup/revision; }
 revision_has_jumped() { [ "$(number revision d-engine put rebuilt yes)" -gt $(($(cat /mnt/backup/revision) + 1000)) ]; }
 
+# Runs the command with which "Ending a shortage" ends.
+shortage_is_over() { eval "$(sed -n 's/.*Wait until `\([^`]*\)` succeeds.*/\1/p' /srv/disk-space.md | grep . || echo false)"; }
+
 # Prepares a directory in which `d-engine up` starts nodes of the service user, on redb, with access control.
 prepare_local_cluster() {
     cd "$(mktemp -d)"

@@ -62,6 +62,7 @@ daemon-reload) ;;
 "restart d-engine") stop TERM 0; start ;;
 "kill --signal=KILL d-engine") stop KILL 137 ;;
 "is-active d-engine") is_active ;;
+"show --property=MainPID --value d-engine") if is_active; then cat /run/pid; else echo 0; fi ;;
 "is-enabled d-engine") [ -L $link ] && echo enabled ;;
 "list-units --plain --no-legend --state=active d-engine") ! is_active || echo d-engine.service ;;
 *) echo "this stand-in does not support: systemctl $*" >&2; exit 1 ;;
