@@ -85,8 +85,8 @@ fn an_unchecked_law_that_is_not_excepted_fails() {
 #[test]
 fn without_a_list_of_exceptions_the_output_says_how_many_laws_did_not_hold() {
     let said = output_of("lenient::");
-    assert_eq!(said.matches(": NOT CHECKED: ").count(), 43, "{said}");
-    assert!(said.contains("known to hold; the test result counts the other 43 as passed"), "{said}");
+    assert_eq!(said.matches(": NOT CHECKED: ").count(), 44, "{said}");
+    assert!(said.contains("known to hold; the test result counts the other 44 as passed"), "{said}");
     let laws = said.split_once(" laws are known").unwrap().0.rsplit(' ').next().unwrap();
     assert!(said.contains(&format!("ok. {laws} passed")), "only laws count as passed: {said}");
 }

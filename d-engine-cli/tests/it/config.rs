@@ -148,6 +148,7 @@ fn the_manual_sets_the_backup_url_in_a_generated_and_in_the_packaged_file() {
         let path = file.path().to_str().unwrap();
         fs::write(path, text).unwrap();
         let script = edits.replace("/etc/d-engine/d-engine.toml", path);
+        let script = script.replace("d-engine config", concat!("'", env!("CARGO_BIN_EXE_d-engine"), "' config"));
         for _ in ["once", "again"] {
             Ran::from(std::process::Command::new("sh").args(["-ec", &script]).output().unwrap()).ok();
             assert!(

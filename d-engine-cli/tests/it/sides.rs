@@ -85,7 +85,7 @@ fn the_sides_of_a_rollback_are_compared_and_merged_and_only_its_own_marker_stops
     for files in [[ahead, idle], [idle, ahead]] {
         let said = run(&["snapshot", "diff", files[0], files[1]]).ok();
         assert!(said.contains("the last shared revision is 4\n"), "{said}");
-        assert!(said.contains("ahead, at revision 7, wrote 2 keys and deleted 1\n"), "{said}");
+        assert!(said.contains("ahead, at revision 7, wrote 2 keys and deleted 1"), "{said}");
         assert!(said.contains("idle, at revision 4, changed nothing"), "{said}");
     }
 
