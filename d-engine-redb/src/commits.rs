@@ -210,7 +210,7 @@ impl Writer<'_> {
 
     /// Continues with only this tree, or poisons the store if writing it has failed.
     pub(crate) fn advance(&mut self, tree: Result<Tree>) -> Result<()> {
-        let tree = tree.inspect_err(|error| self.state.failure = Some(error.to_string()))?;
+        let tree = tree.inspect_err(|error| self.poison(error))?;
         self.publish(Layers::on(tree));
         self.commits.bloat.measure(&self.commits.directory);
         Ok(())
@@ -219,9 +219,17 @@ impl Writer<'_> {
     /// Like [`advance`](Self::advance) for a tree that differs from the current one only by recent writes. They stay on top of it.
     pub(crate) fn rebase(&mut self, tree: Result<Tree>) -> Result<()> {
         assert!(self.state.running.is_none(), "the writes of a commit in progress would be lost");
-        let tree = tree.inspect_err(|error| self.state.failure = Some(error.to_string()))?;
+        let tree = tree.inspect_err(|error| self.poison(error))?;
         self.publish(Layers { recent: Arc::clone(&self.commits.current().recent), ..Layers::on(tree) });
         Ok(())
+    }
+
+    /// Fails every later write. Damage stays recognisable, because the caller may be a job that only logs its errors.
+    fn poison(&mut self, error: &Error) {
+        self.state.failure = Some(error.to_string());
+        if let Error::Corrupt { place, .. } = error {
+            self.state.unreported = Some(Error::corrupt(place));
+        }
     }
 
     /// The keys that have been written since this was set. It becomes `None` if they are too many.

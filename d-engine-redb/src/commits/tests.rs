@@ -88,6 +88,14 @@ fn a_failed_background_commit_fails_every_later_write() {
 }
 
 #[test]
+fn damage_that_a_background_job_has_found_is_reported_to_the_next_writer() {
+    let dir = tempfile::tempdir().unwrap();
+    let commits = open(&dir, 1 << 20);
+    assert!(commits.exclusive().unwrap().rebase(Err(Error::corrupt("a page"))).is_err());
+    assert!(matches!(commits.writer().map(drop), Err(Error::Corrupt { .. })));
+}
+
+#[test]
 fn writes_are_spread_over_the_expected_duration_of_a_commit() {
     let state =
         State { running: Some((Instant::now(), 1.0)), pace: Duration::from_secs(30 * 3600), ..State::default() };
