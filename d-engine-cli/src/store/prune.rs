@@ -71,6 +71,7 @@ pub(super) async fn prune(prune: Prune) -> Result<(), Failure> {
     let remote = prune.remote()?;
     let mut verdicts = prune.judge(&remote).await?;
     prune.check_named(&verdicts)?;
+    prune.check_stopped(&remote)?;
     let mut result = Ok(());
     // The listing is still printed, because the stores may be those from before a restore.
     if prune.discard.is_empty() && verdicts.values().all(Verdict::is_in_doubt) {
@@ -158,6 +159,28 @@ impl Prune {
             return Err(Failure::usage(format!("{why}. Nothing was changed")).next(HELP));
         }
         Ok(())
+    }
+
+    /// Fails if a node is running on a named store. A clone of this cluster shares its history until the original writes again.
+    fn check_stopped(&self, remote: &Remote) -> Result<(), Failure> {
+        if self.discard.is_empty() {
+            return Ok(());
+        }
+        print_error(format_args!("checking that no node is running on these stores"));
+        // These may have lost their labels, and no node can open them.
+        let half_discarded = remote.list_half_discarded().or_try(EXPLAIN_OPTIONS)?;
+        let names =
+            Vec::from_iter(self.discard.iter().filter(|name| !half_discarded.contains(name)).map(String::as_str));
+        match remote.find_running(&names).or_try(EXPLAIN_OPTIONS)? {
+            None => Ok(()),
+            Some(name) => {
+                let why = format!(
+                    "a node is running on the store {name}: a removed member, or a member of a clone of this cluster. Nothing \
+                     was changed"
+                );
+                Err(Failure::new(why).next(HELP))
+            }
+        }
     }
 
     async fn survey(&self, client: &Client, remote: &Remote) -> Result<Survey, Failure> {

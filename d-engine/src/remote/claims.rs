@@ -6,7 +6,7 @@
 //!
 //! A directory that was copied file by file is recognised by itself. A cloned volume is not, but it lacks the claims that the original has
 //! made since, at each start, while it runs, and at its shutdown. Until then, it is the same as a volume that has moved. So a directory
-//! that was last running elsewhere first waits for the renewal that would follow any write of a running original.
+//! that was last running elsewhere first waits for the next renewal that a running original would make.
 //!
 //! A start *checks* the claims before it opens a store, and *renews* them last, so one that fails leaves them as they were. In between, it
 //! only replays entries that every copy has.
@@ -27,10 +27,10 @@ use crate::file_names::{KV, LOG};
 use crate::util::fs::parent;
 use crate::util::sync::lock;
 
-/// The time between renewals while entries are applied.
-pub(crate) const BUSY_INTERVAL: Duration = Duration::from_secs(5);
-/// The time that a renewal is given to reach the server.
-const RENEWAL_TIME: Duration = Duration::from_secs(3);
+/// The time between renewals. An object store charges for each request, but a start after a machine's crash waits this long.
+pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+/// The time in which a running node changes its label, including the time that a renewal is given to reach the server.
+pub(super) const RENEWED_WITHIN: Duration = RENEWAL_INTERVAL.saturating_add(Duration::from_secs(3));
 /// How often a label is read again after it has changed. A request of an earlier run may have arrived late.
 const ATTEMPTS_MAX: usize = 3;
 
@@ -111,7 +111,7 @@ impl Claim {
                 store = claim.name,
                 "this node last ran on another boot or device; checking that it has stopped"
             );
-            std::thread::sleep(BUSY_INTERVAL + RENEWAL_TIME);
+            std::thread::sleep(RENEWED_WITHIN);
             found = find()?;
             if found.label == Some(label) {
                 break;

@@ -60,6 +60,17 @@ impl Remote {
         Ok(self.label(name)?.flatten().and_then(|text| Label::parse(&text)).map(|label| label.holder))
     }
 
+    /// Returns one of these stores whose claim a running node renews. Waits for one renewal if any of them has a label.
+    pub fn find_running<'a>(&self, names: &[&'a str]) -> Result<Option<&'a str>> {
+        let labels = || names.iter().map(|name| Ok(self.label(name)?.flatten())).collect::<Result<Vec<_>>>();
+        let before = labels()?;
+        if before.iter().all(Option::is_none) {
+            return Ok(None);
+        }
+        std::thread::sleep(claims::RENEWED_WITHIN);
+        Ok(labels()?.iter().zip(&before).position(|(now, before)| now != before).map(|place| names[place]))
+    }
+
     /// Returns `None` if the backend keeps no labels.
     fn label(&self, name: &str) -> Result<Option<Option<String>>> {
         match self.call(|options| self.stores.label(name, options)) {

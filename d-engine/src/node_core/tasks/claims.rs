@@ -10,12 +10,10 @@ use tokio::time::Instant;
 use super::Rounds;
 use crate::node_core::NodeCore;
 use crate::remote::Holder;
-use crate::remote::claims::{BUSY_INTERVAL, Refusal};
+use crate::remote::claims::{RENEWAL_INTERVAL, Refusal};
 use crate::util::threads::spawn;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// An object store charges for each request.
-const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the server may delay a shutdown.
 const LAST_RENEWAL_MAX: Duration = Duration::from_secs(2);
 
@@ -32,13 +30,8 @@ pub(super) async fn renew(rounds: Rounds) {
             continue;
         }
         let holder = Holder::of(&status).or(recorded);
-        let interval = match () {
-            () if is_failing => BUSY_INTERVAL,
-            () if outline(holder) != outline(recorded) => Duration::ZERO,
-            () if holder != recorded => BUSY_INTERVAL,
-            () => IDLE_INTERVAL,
-        };
-        if attempted_at.elapsed() < interval {
+        let is_urgent = !is_failing && outline(holder) != outline(recorded);
+        if !is_urgent && attempted_at.elapsed() < RENEWAL_INTERVAL {
             continue;
         }
         let renewal = renew_once(&node, holder, true);

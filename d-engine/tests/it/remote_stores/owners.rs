@@ -54,16 +54,35 @@ async fn after_a_takeover_the_original_is_refused_and_only_force_reverts_it() {
 }
 
 #[tokio::test]
-async fn a_clone_of_a_running_node_is_out_of_date_after_its_next_write_or_its_shutdown() {
+async fn a_clone_of_a_running_node_is_refused_while_that_is_idle_and_after_its_shutdown() {
     let site = Site::new();
     let node = ready(builder(&site.server, &site.node, false)).await;
-    let first = site.clone_volume("first");
     node.put("key", "x").await.unwrap();
+    // After this renewal, only time causes another one.
+    while site.label().ends_with(" 0") {
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+    let first = site.clone_volume("first");
     assert!(site.refusal(&first).await.contains("another directory has claimed"));
     let second = site.clone_volume("second");
     node.shutdown().await.unwrap();
     assert!(site.refusal(&second).await.contains("another directory has claimed"));
     site.start(&site.node).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_in_use_is_recognised_although_its_node_is_idle() {
+    let find_running = |site: &Site| {
+        let options = d_engine_core::BackendOptions::default().with("server", site.server.to_str().unwrap());
+        let remote = d_engine::Remote::of(d_engine::AnyBackend::of::<super::discards::Shelved>(), &options).unwrap();
+        let name = names(&site.server).remove(0);
+        tokio::task::spawn_blocking(move || remote.find_running(&[&name]).unwrap().is_some())
+    };
+    let stopped = Site::with_stopped_node().await;
+    let running = Site::with_stopped_node().await;
+    let _node = running.start(&running.node).await;
+    let found = tokio::try_join!(find_running(&stopped), find_running(&running)).unwrap();
+    assert_eq!(found, (false, true));
 }
 
 #[tokio::test]
