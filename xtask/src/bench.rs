@@ -33,7 +33,7 @@ pub(crate) enum Benchmark {
     Restart(Options),
     /// A state machine with its own database: throughput, disk space, purges, a new member, a restart and a shutdown
     OwnState(Options),
-    /// Three nodes compared with etcd
+    /// Three nodes compared with etcd, or with hiqlite (`--sqlite leader`)
     Peers(Options),
     /// Consensus compared with openraft
     Consensus(Options),
@@ -111,6 +111,11 @@ fn measure(program: &Program, options: &Options) -> Result<(), Failed> {
 fn measure_in(scratch: &Path, target: &Path, program: &Program, options: &Options) -> Result<(), Failed> {
     machine::check_directory(scratch)?;
     run("the build of the benchmark", &mut program.build(target))?;
+    if matches!(program, Program::Peers(_)) && options.arguments.iter().any(|argument| argument.starts_with("--sqlite"))
+    {
+        let build = "build --release --locked --manifest-path=benches/peers/hiqlite/Cargo.toml";
+        run("the build of hiqlite", &mut cargo(target, build))?;
+    }
     if let Err(why) = machine::check_idle(scratch) {
         if !options.force && !options.arguments.iter().any(|argument| argument == "--help") {
             return Err(format!("{why}; wait until it is idle, or use --force").into());

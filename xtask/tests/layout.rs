@@ -570,7 +570,7 @@ fn allowed_edges_pass() {
 fn the_lock_files_of_the_other_workspaces_list_the_required_dependencies() {
     let read =
         |path: String| std::fs::read_to_string(root().join(path)).ok().map(|text| text.parse::<toml::Table>().unwrap());
-    for workspace in ["fuzz", "benches/peers", "examples/object-store-cluster"] {
+    for workspace in ["fuzz", "benches/peers", "benches/peers/hiqlite", "examples/object-store-cluster"] {
         for package in read(format!("{workspace}/Cargo.lock")).unwrap()["package"].as_array().unwrap() {
             let name = package["name"].as_str().unwrap();
             let Some(manifest) = read(format!("{name}/Cargo.toml")) else { continue };

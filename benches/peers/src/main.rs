@@ -1,7 +1,7 @@
 //! Compares d-engine with other systems in one run, because figures of different runs or machines cannot be compared.
 //!
-//! `d-engine-peers cluster` compares three nodes under load (`cluster.rs`), and `consensus` compares consensus without disk and
-//! network (`consensus.rs`). Each prints a table.
+//! `d-engine-peers cluster` compares three nodes under load (`cluster.rs`, or `sqlite.rs` with `--sqlite`), and `consensus` compares
+//! consensus without disk and network (`consensus.rs`). Each prints a table.
 //!
 //! Each system is a process of this program (`system NAME`, `serve.rs`) with its own callers and nodes, controlled by the first
 //! process (`system.rs`), which stops all systems but the one that is measured. To add a system, implement `Subject` and add its
@@ -11,12 +11,14 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use cluster_bench::Work;
 
 mod alternate;
 mod cluster;
 mod consensus;
 mod peers;
 mod serve;
+mod sqlite;
 mod subject;
 mod system;
 mod unary;
@@ -40,6 +42,12 @@ enum Comparison {
         /// Keeps the data of all systems below this directory, whose disk is measured
         #[arg(long)]
         dir: PathBuf,
+        /// Compares SQLite on d-engine with hiqlite instead, with the callers in this member
+        #[arg(long, value_name = "MEMBER", conflicts_with = "value_bytes")]
+        sqlite: Option<sqlite::Place>,
+        /// The kinds of calls with `--sqlite`
+        #[arg(long, value_delimiter = ',', default_value = "put,get", requires = "sqlite")]
+        works: Vec<Work>,
         #[command(flatten)]
         data: Data,
         #[command(flatten)]
@@ -61,11 +69,18 @@ enum Comparison {
         #[command(flatten)]
         data: Data,
     },
+    /// Runs one member of the system on SQLite
+    #[command(hide = true)]
+    SqliteMember { arguments: Vec<String> },
 }
 
 fn main() -> ExitCode {
     let result = match Arguments::parse().comparison {
-        Comparison::Cluster { dir, data, rounds } => cluster::measure(&dir, data, &rounds),
+        Comparison::Cluster { dir, sqlite: Some(place), works, data, rounds } => {
+            sqlite::measure(&dir, data, place, &works, &rounds)
+        }
+        Comparison::SqliteMember { arguments } => sqlite::ours::serve(&arguments),
+        Comparison::Cluster { dir, data, rounds, .. } => cluster::measure(&dir, data, &rounds),
         Comparison::Consensus { dir, rounds } => consensus::measure(&dir, &rounds),
         Comparison::System { name, dir, data } => serve::serve(&name, &dir, data),
     };

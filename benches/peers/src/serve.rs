@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::Result;
 use crate::cluster::{self, Data};
 use crate::consensus;
+use crate::sqlite;
 use crate::subject::Measure;
 
 /// How long to wait for a leader.
@@ -28,7 +29,7 @@ pub fn serve(system: &str, dir: &Path, data: Data) -> Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     let started = runtime.block_on(async {
         match cluster::start(system, dir, data).await {
-            None => consensus::start(system).await,
+            None => consensus::start(system).await.or_else(|| sqlite::start(system, dir, data)),
             started => started,
         }
     });

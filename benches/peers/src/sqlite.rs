@@ -1,0 +1,60 @@
+//! Compares replicated SQLite: the state machine of `examples/sqlite-cluster`, and hiqlite with and without its fsync.
+//!
+//! Each system has three processes, its members (`sqlite/member.rs`). The callers run inside one of them, as in a program that embeds
+//! the system. hiqlite's members are a separate program (`../hiqlite`), because it links another version of SQLite.
+
+use std::path::Path;
+
+use clap::ValueEnum;
+use cluster_bench::{Work, name};
+
+use crate::Result;
+use crate::alternate::{self, Rounds};
+use crate::cluster::Data;
+use crate::subject::Measure;
+use member::SNAPSHOT_ENTRIES;
+use members::{Members, Program};
+
+mod member;
+mod members;
+pub mod ours;
+
+/// The member in which the callers run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Place {
+    Leader,
+    Follower,
+}
+
+/// In the order of the report.
+const SYSTEMS: [&str; 3] = ["sqlite", "hiqlite-fsync", "hiqlite-default"];
+
+/// Compares these kinds of calls. A system's name has the form `SYSTEM/PLACE`.
+pub fn measure(dir: &Path, data: Data, place: Place, works: &[Work], rounds: &Rounds) -> Result<()> {
+    let names = SYSTEMS.map(|system| format!("{system}/{}", name(&place)));
+    let works: Vec<_> = works.iter().map(|work| (*work, rounds.clients.clone())).collect();
+    alternate::measure(&names.each_ref().map(String::as_str), dir, data, &works, rounds)
+}
+
+/// Starts the system with this name below `dir`; `None` if there is no such system.
+pub fn start(name: &str, dir: &Path, data: Data) -> Option<Result<Vec<Box<dyn Measure>>>> {
+    let (system, place) = name.split_once('/')?;
+    let place = Place::from_str(place, false).ok()?;
+    let hiqlite = |mode| Program { file: "hiqlite-member", mode };
+    let (program, name, acknowledged) = match system {
+        "sqlite" => {
+            (Program { file: "d-engine-peers", mode: "sqlite-member" }, "d-engine on SQLite", "synced on a majority")
+        }
+        "hiqlite-fsync" => (hiqlite("fsync"), "hiqlite, fsync", "synced on a majority"),
+        "hiqlite-default" => (hiqlite("default"), "hiqlite, default", "before it is synced"),
+        _ => return None,
+    };
+    let about = format!("three processes, a snapshot every {SNAPSHOT_ENTRIES} entries; acknowledged: {acknowledged}");
+    Some(Members::start(&program, dir, data.keys, place).map(|members| {
+        let mut subjects = vec![members.subject(name, &about, false)];
+        if system == "sqlite" && place == Place::Follower {
+            subjects.push(members.subject("d-engine + wait_applied", &about, true));
+        }
+        subjects
+    }))
+}

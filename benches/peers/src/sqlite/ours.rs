@@ -1,0 +1,63 @@
+//! A member with the state machine of `examples/sqlite-cluster`, called as that program's HTTP service calls it.
+
+use std::time::Duration;
+
+use d_engine::state_machine::OnDiskHandle;
+use d_engine::{Node, NodeConfig};
+use inventory::items::{self, Change, Outcome};
+use inventory::{Command, Inventory, translate};
+
+use super::member::{self, Called, Member, SNAPSHOT_ENTRIES, Seat, State};
+use crate::Result;
+
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Runs one member in this process.
+pub fn serve(arguments: &[String]) -> Result<()> {
+    let seat = Seat::parse(arguments)?;
+    member::serve(async {
+        let peers = (1..=3).map(|id| (id, seat.address(id, 0)));
+        let mut config =
+            NodeConfig::new(seat.id, &seat.dir).listen(seat.address(seat.id, 0)).peers(peers).new_cluster();
+        config.snapshot.entries = SNAPSHOT_ENTRIES;
+        let database = OnDiskHandle::new();
+        let node = Node::builder(config).open_state_machine(database.opener()).start().await?;
+        node.wait_ready(READY_TIMEOUT).await?;
+        Ok(Ours { node, database })
+    })
+}
+
+struct Ours {
+    node: Node,
+    database: OnDiskHandle<Inventory>,
+}
+
+impl Member for Ours {
+    async fn prepare(&self) -> Called {
+        Ok(())
+    }
+
+    async fn receive(&self, sku: String, quantity: u32, waits: bool) -> Called {
+        let command = serde_json::to_vec(&Command { id: None, change: Change::Receive { sku, quantity } });
+        let reply = self.node.propose(command.map_err(text)?).await.map_err(text)?;
+        if let Outcome::Refused(why) = serde_json::from_slice(&reply.response).map_err(text)? {
+            return Err(why);
+        }
+        if waits { self.node.wait_applied(reply.at).await.map_err(text) } else { Ok(()) }
+    }
+
+    async fn get(&self, sku: String) -> Called {
+        self.node.read_barrier().await.map_err(text)?;
+        let item = self.database.read(|view| items::get(view, &sku).map_err(translate)).map_err(text)?;
+        item.map(drop).ok_or_else(|| format!("{sku} is missing"))
+    }
+
+    async fn state(&self) -> State {
+        let status = self.node.status();
+        State { leader: status.leader, purged: status.purged }
+    }
+}
+
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}
