@@ -21,6 +21,7 @@ use crate::file_names::{KV, LOG};
 use crate::util::fs::{entries, io_error};
 pub use label::Holder;
 use label::Label;
+#[cfg(feature = "server")]
 pub(crate) use label::applied_terms;
 use overlay::Overlay;
 pub(crate) use own::OwnStores;

@@ -4,8 +4,7 @@ use std::fmt;
 
 use d_engine_core::StateMachine;
 use d_engine_core::space::LARGE_JOB_BYTES;
-
-use crate::apply::machine::built_in_behind_wrappers;
+use d_engine_kv::KvStateMachine;
 
 const MIB: u64 = 1 << 20;
 
@@ -48,11 +47,11 @@ enum Deletion {
 }
 
 impl Remedy {
-    /// May block.
-    pub(crate) fn of(shortfall: Shortfall, machine: &dyn StateMachine) -> Self {
+    /// May block. `built_in` is the key-value state machine that `machine` is or wraps.
+    pub(crate) fn of(shortfall: Shortfall, machine: &dyn StateMachine, built_in: Option<&KvStateMachine>) -> Self {
         let counts = machine.key_value_counts();
         let is_in_memory = counts.is_some_and(|counts| counts.memory_bytes.is_some());
-        let kept_max = match built_in_behind_wrappers(machine) {
+        let kept_max = match built_in {
             Some(built_in) if !is_in_memory && shortfall.store >= LARGE_JOB_BYTES => {
                 built_in.reclaim_limit(shortfall.available)
             }

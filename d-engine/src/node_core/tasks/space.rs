@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use d_engine_api::FailureKind;
 use d_engine_core::directory::OpenDirectory;
 
+use crate::apply::machine::built_in_behind_wrappers;
 use crate::apply::machine::needs_wide_margins;
 use crate::node_core::NodeCore;
 use crate::node_core::tasks::{Rounds, running};
@@ -47,7 +48,10 @@ pub(super) fn watch(node: &Arc<NodeCore>, dir: OpenDirectory) -> impl Future<Out
                 let was_short = gauge.room().level == Level::Short;
                 gauge.measure(is_blocked);
                 let is_due = gauge.room().level == Level::Short && (!was_short || Instant::now() >= remedy_due);
-                let remedy = is_due.then(|| Some(Remedy::of(gauge.shortfall()?, &*machine.share()?)));
+                let remedy = is_due.then(|| {
+                    let machine = machine.share()?;
+                    Some(Remedy::of(gauge.shortfall()?, &*machine, built_in_behind_wrappers(&*machine)))
+                });
                 (gauge, remedy)
             };
             // An error means that the runtime is shutting down.

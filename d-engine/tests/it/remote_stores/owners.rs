@@ -74,7 +74,8 @@ async fn a_clone_of_a_running_node_is_refused_while_that_is_idle_and_after_its_s
 async fn a_store_in_use_is_recognised_although_its_node_is_idle() {
     let find_running = |site: &Site| {
         let options = d_engine_core::BackendOptions::default().with("server", site.server.to_str().unwrap());
-        let remote = d_engine::Remote::of(d_engine::AnyBackend::of::<super::discards::Shelved>(), &options).unwrap();
+        let backend = d_engine::config::Engine::register::<super::discards::Shelved>().backend().unwrap();
+        let remote = d_engine::Remote::of(backend, &options).unwrap();
         let name = names(&site.server).remove(0);
         tokio::task::spawn_blocking(move || remote.find_running(&[&name]).unwrap().is_some())
     };

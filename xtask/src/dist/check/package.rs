@@ -125,8 +125,8 @@ mod tests {
             "Recover on Kubernetes",
             "Start the pods",
         ];
-        // This needs a binary with a remote backend; the PostgreSQL example's tests run it.
-        let elsewhere = [&elsewhere[..], &["Clean up stores on a server"]].concat();
+        // These need a binary with a remote backend; the PostgreSQL example's tests run them.
+        let elsewhere = [&elsewhere[..], &["Copies with stores on a server", "Clean up stores on a server"]].concat();
         let steps = scenario().unwrap();
         for file in ["deploy.md", "operations.md", "upgrade.md", "continuous-backup.md", "disaster.md"] {
             for block in runbook::blocks(file).unwrap() {

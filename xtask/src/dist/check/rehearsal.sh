@@ -10,7 +10,7 @@ run_block() {
     set +eua +o pipefail
     . "$rehearsal/block" >"$rehearsal/output" 2>&1
     status=$?
-    if shopt -po errexit nounset pipefail allexport | grep -e -o; then
+    if { shopt -po errexit nounset pipefail allexport || true; } | grep -e -o; then
         echo "the block has changed the shell's options"
         exit 1
     fi
