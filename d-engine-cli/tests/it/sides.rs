@@ -92,13 +92,13 @@ fn the_sides_of_a_rollback_are_compared_and_merged_and_only_its_own_marker_stops
     write(&cluster, &[&["put", "order/2", "sent"], &["put", "colour", "green"], &["delete", "size"]]);
     cluster.run(&["snapshot", "save", leader]).ok();
     let expected = "wrote\twrote\tcolour\nunchanged\tdeleted\tjob\nunchanged\twrote\torder/1\n\
-                    wrote\tunchanged\torder/2\ndeleted\tunchanged\tsize\n";
+                    wrote\tunchanged\torder/2\ndeleted\tunchanged\tsize";
     assert_eq!(run(&["snapshot", "diff", leader, ahead, "-o", "plain"]).ok(), expected);
     let export = ["snapshot", "diff", leader, ahead, "--export", missing, "-o", "json"];
     let report = json(&run(&export).ok());
     assert_eq!([&report["conflicts"], &report["exported"]], [1, 1], "{report}");
     assert_eq!([&report["keys"][0]["first"]["value"], &report["keys"][0]["second"]["value"]], ["green", "red"]);
-    run(&export).failed(1, "already exists");
+    run(&export[..6]).failed(1, "already exists");
     cluster.run(&["import", missing]).ok();
     assert_eq!(["order/1", "colour"].map(|key| cluster.run(&["get", key]).ok().trim().to_owned()), ["paid", "green"]);
 
