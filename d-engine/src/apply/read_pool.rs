@@ -19,6 +19,9 @@ use crate::util::threads::{Panic, catch};
 
 /// The maximum number of concurrent reads. The threads mostly wait, so this does not depend on the number of CPUs.
 const THREADS_MAX: usize = 64;
+const THREADS_MIN: usize = 4;
+/// A thread has a stack of 2 MiB, and often a database connection with a cache of that size. All of them get about a quarter of the memory.
+const MEMORY_PER_THREAD: u64 = 16 << 20;
 /// Another thread starts if a new read is expected to be queued for longer.
 const BACKLOG_MAX: Duration = Duration::from_micros(500);
 /// How often a waiting caller checks that the queue is moving.
@@ -32,6 +35,7 @@ pub(crate) struct ReadPool {
     machine: Arc<MachineHandle>,
     runtime: Handle,
     queue_len_max: usize,
+    threads_max: usize,
     state: Mutex<State>,
 }
 
@@ -59,11 +63,12 @@ pub(crate) fn job<T: Send + 'static>(read: impl FnOnce(&dyn StateMachine) -> T +
 }
 
 impl ReadPool {
-    pub(crate) fn new(machine: Arc<MachineHandle>, queue_len_max: usize) -> Arc<Self> {
+    pub(crate) fn new(machine: Arc<MachineHandle>, queue_len_max: usize, memory_limit: Option<u64>) -> Arc<Self> {
         let (queue, threads, starting, typical) = Default::default();
         let now = Instant::now();
         let state = Mutex::new(State { queue, threads, starting, typical, last_taken: now, last_progress: now });
-        Arc::new(Self { machine, runtime: Handle::current(), queue_len_max, state })
+        let threads_max = threads_within(memory_limit);
+        Arc::new(Self { machine, runtime: Handle::current(), queue_len_max, threads_max, state })
     }
 
     /// Queues the jobs, or fails with `Busy` if the queue is full.
@@ -74,7 +79,7 @@ impl ReadPool {
         }
         state.queue.extend(jobs);
         let needed = state.typical.as_nanos() * state.queue.len() as u128 / BACKLOG_MAX.as_nanos();
-        self.grow(state, needed.clamp(1, THREADS_MAX as u128) as usize);
+        self.grow(state, needed.clamp(1, self.threads_max as u128) as usize);
         Ok(())
     }
 
@@ -116,9 +121,9 @@ impl ReadPool {
     /// Doubles the threads if all of them are blocked. Returns whether a later call can still help.
     fn unblock(self: &Arc<Self>) -> bool {
         let state = lock(&self.state);
-        let (threads, can_help) = (state.threads, !state.queue.is_empty() && state.threads < THREADS_MAX);
+        let (threads, can_help) = (state.threads, !state.queue.is_empty() && state.threads < self.threads_max);
         if state.starting == 0 && state.last_taken.elapsed() >= BACKLOG_MAX {
-            self.grow(state, THREADS_MAX.min(2 * threads));
+            self.grow(state, self.threads_max.min(2 * threads));
         }
         can_help
     }
@@ -153,5 +158,21 @@ impl ReadPool {
             state.typical = (7 * state.typical + took) / 8;
         }
         state.threads -= 1;
+    }
+}
+
+fn threads_within(memory_limit: Option<u64>) -> usize {
+    let fitting = memory_limit.map_or(u64::MAX, |bytes| bytes / MEMORY_PER_THREAD);
+    fitting.clamp(THREADS_MIN as u64, THREADS_MAX as u64) as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_threads_fit_the_memory_limit() {
+        let limits = [Some(32 << 20), Some(176 << 20), Some(1 << 30), Some(u64::MAX), None];
+        assert_eq!(limits.map(threads_within), [4, 11, 64, 64, 64]);
     }
 }

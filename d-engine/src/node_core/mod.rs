@@ -124,7 +124,11 @@ impl NodeCore {
         let Parts { config, machine, names, applied, .. } = parts;
         let handle = Arc::new(MachineHandle::new(&machine));
         Self {
-            reads: ReadPool::new(Arc::clone(&handle), config.limits.max_inflight_proposals),
+            reads: ReadPool::new(
+                Arc::clone(&handle),
+                config.limits.max_inflight_proposals,
+                crate::host::memory::limit(),
+            ),
             never_waits: machine.never_waits(),
             reporting: Mutex::new(Reporting::of_node(config.node.id)),
             storage_sizes: Mutex::default(),
