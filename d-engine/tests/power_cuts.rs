@@ -316,6 +316,40 @@ async fn an_adoption_that_loses_power_keeps_the_database_and_can_be_repeated() {
     assert!(marked > 0, "no cut has interrupted an adoption");
 }
 
+/// The file log writes such commands past the page cache.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_loses_power_keeps_every_acknowledged_large_write() {
+    let Some(mut disk) = disk("a node that loses power keeps every large write") else { return };
+    let value = |key: &str| key.repeat((600 << 10) / key.len());
+    let mut node = start(disk.dir()).await;
+    for cut in 0..4 {
+        let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
+        let mut writers = tokio::task::JoinSet::new();
+        for writer in 0..3 {
+            let node = node.clone();
+            let sender = sender.clone();
+            writers.spawn(async move {
+                for key in (0..).map(|n| format!("{cut}/{writer}/{n}")) {
+                    eventually(|| node.put(key.clone(), value(&key))).await;
+                    sender.send(key).await.unwrap();
+                }
+            });
+        }
+        let mut acknowledged = Vec::new();
+        for _ in 0..=2 * cut {
+            acknowledged.push(receiver.recv().await.unwrap());
+        }
+        disk.cut().unwrap();
+        writers.shutdown().await;
+        drop(node);
+        disk.remount().unwrap();
+        node = start(disk.dir()).await;
+        for key in acknowledged {
+            assert!(node.get(key.clone()).await.unwrap().value == Some(value(&key).into()), "{key}");
+        }
+    }
+}
+
 /// `D_ENGINE_POWER_CUTS` sets the number of cuts, and `D_ENGINE_POWER_CUT_ENGINE` selects another engine.
 #[tokio::test(flavor = "multi_thread")]
 async fn three_sled_nodes_that_lose_power_together_keep_every_acknowledged_write() {

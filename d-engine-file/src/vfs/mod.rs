@@ -3,6 +3,8 @@
 //! [`OsDisk`] is the operating system. Tests substitute the simulated disk of `vfs::sim` (feature `simulated-disk`), which
 //! loses unsynced pages, tears writes or fails them. Files and directories are readable by their owner alone.
 
+#[cfg(target_os = "linux")]
+mod direct;
 mod os_disk;
 mod pinned_disk;
 mod read_only;

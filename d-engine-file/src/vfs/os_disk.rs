@@ -103,7 +103,10 @@ impl VfsFile for OsFile {
 
     #[cfg(target_os = "linux")]
     fn write_vectored_at(&self, parts: &[io::IoSlice<'_>], offset: u64) -> io::Result<usize> {
-        Ok(rustix::io::pwritev(&self.file, parts, offset)?)
+        match super::direct::write(&self.file, parts, offset) {
+            Some(written) => Ok(written),
+            None => Ok(rustix::io::pwritev(&self.file, parts, offset)?),
+        }
     }
 
     #[cfg(any(target_os = "linux", target_os = "android"))]
