@@ -36,7 +36,7 @@ pub(super) fn write(file: &File, parts: &[IoSlice<'_>], offset: u64) -> Option<u
         }
         let start = buffer.as_ptr().align_offset(BLOCK_LEN);
         let aligned = buffer.get_mut(start..)?.get_mut(..len)?;
-        (&mut *aligned).write_vectored(parts).ok()?;
+        (&mut *aligned).write_vectored(parts).ok().filter(|copied| *copied == len)?;
         direct.write_at(aligned, offset).ok()
     })
 }
