@@ -163,6 +163,18 @@ impl Raft {
         }
     }
 
+    /// If `at` is from this term, the leader's log contains it, and this log matches the leader's up to `verified`.
+    ///
+    /// A later term may have committed it. A leader of a term in between could then lack it, and a late message from that leader would
+    /// make this node stop as ahead. There is no such leader if every election needs the vote of this node or of its leader.
+    pub(crate) fn on_committed(&mut self, at: LogId) {
+        let Some(leader) = self.leader.filter(|_| matches!(self.role, RoleState::Follower)) else { return };
+        let is_settled = self.log.possible_memberships(self.commit).count() == 1;
+        if at.term == self.term && is_settled && self.forms_quorum_with(leader) {
+            self.follow_commit(at.index.min(self.verified));
+        }
+    }
+
     /// Advances the commit index. The leader must have committed `commit`, and the logs must match up to it.
     pub(crate) fn follow_commit(&mut self, commit: u64) {
         if commit > self.commit {

@@ -169,4 +169,10 @@ pub enum Input {
     /// The [`Status::lineage`](crate::Status::lineage) of an earlier run on this data directory, however old, or the default if none
     /// was recorded. Pass it before any message or timeout. A replica that does not get it neither tracks nor announces a lineage.
     RecordedLineage(Lineage),
+    /// A leader has reported a forwarded command as applied, so a follower need not wait to be told that it is committed. This has
+    /// no effect unless the follower and its leader form a quorum.
+    Committed {
+        /// The command's entry. Passing one that is not committed breaks safety.
+        at: LogId,
+    },
 }

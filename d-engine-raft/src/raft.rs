@@ -223,6 +223,7 @@ impl Raft {
             Input::Timeout => self.on_timeout(),
             Input::LogInDoubt => self.on_log_in_doubt(),
             Input::RecordedLineage(recorded) => self.on_recorded_lineage(&recorded),
+            Input::Committed { at } => self.on_committed(at),
         }
         self.maybe_end_doubt();
         self.maybe_confirm_lineage();

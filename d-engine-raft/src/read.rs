@@ -206,7 +206,7 @@ impl Raft {
         }
     }
 
-    fn forms_quorum_with(&self, other: NodeId) -> bool {
+    pub(crate) fn forms_quorum_with(&self, other: NodeId) -> bool {
         let is_quorum =
             |membership| quorum_value(membership, |node| u64::from(node == other || node == self.config.node)) > 0;
         self.membership().is_some_and(is_quorum) || self.config.breaks(Mutant::RequestConfirmsWithoutQuorum)

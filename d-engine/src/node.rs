@@ -200,9 +200,10 @@ impl Node {
 
     /// Waits until this node has applied the entry `at`, which is the [`Reply::at`] of a request to any node of this cluster.
     ///
-    /// A query of the state machine's own database then reflects that request, but may miss later writes. On a follower, this takes one
-    /// round trip to the leader. If the entry is already applied, it needs neither the leader nor a quorum. It compares only the index,
-    /// because the entry of a reply is committed.
+    /// A query of the state machine's own database then reflects that request, but may miss later writes. On a follower, this takes at
+    /// most one round trip to the leader; with three voters, it usually takes none after this node's own [`propose`](Node::propose). If
+    /// the entry is already applied, it needs neither the leader nor a quorum. It compares only the index, because the entry of a reply
+    /// is committed.
     ///
     /// # Errors
     /// Same as [`read_barrier`](Node::read_barrier).

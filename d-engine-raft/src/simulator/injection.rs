@@ -333,6 +333,7 @@ impl World {
         }
         for _ in 0..self.rng.u64(1..=self.profile.client_burst) {
             let node = self.draw_victim();
+            self.report_commit(node);
             if self.rng.u8(..3) == 0 {
                 self.request_read(node)?
             } else {
@@ -350,6 +351,17 @@ impl World {
         self.note_asked(id, node);
         self.give(node, Input::Propose { id, command })?;
         Ok(id)
+    }
+
+    /// Tells `node` of the newest committed entry, and of the newest one up to its own term, as responses to forwarded commands would.
+    /// A term that the node has not seen may have committed either.
+    fn report_commit(&mut self, node: NodeId) {
+        let Some(driver) = &self.node(node).driver else { return };
+        let chosen = self.checks.chosen();
+        let known = &chosen[..chosen.partition_point(|entry| entry.term <= driver.raft().term)];
+        for at in [chosen, known].map(|entries| entries.last().map(|entry| entry.id())).into_iter().flatten() {
+            self.node_mut(node).inbox.push(Input::Committed { at }.into());
+        }
     }
 
     /// Sends a read to `node`, and returns the request id.

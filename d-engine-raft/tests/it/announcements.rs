@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use d_engine_raft::{Config, Input};
+use d_engine_core::LogId;
+use d_engine_raft::{Append, Body, Config, Input, Message};
 
-use crate::common::Cluster;
+use crate::common::{Cluster, incarnation};
 
 /// A cluster whose leader has just sent a heartbeat.
 fn quiet(size: u64) -> (Cluster, u64) {
@@ -63,4 +64,51 @@ fn a_follower_that_is_down_gets_one_announcement() {
     write(&mut cluster, leader);
     cluster.tick();
     assert!(next_timeout(&cluster, leader) > heartbeat_interval() / 2);
+}
+
+#[test]
+fn the_response_to_a_forwarded_command_commits_it_without_a_message() {
+    let (mut cluster, leader) = quiet(2);
+    let follower = 3 - leader;
+    write(&mut cluster, leader);
+    let last = cluster.nodes[&leader].status(cluster.now).last;
+    cluster.down.push(leader);
+    for other_term in [last.term - 1, last.term + 1] {
+        cluster.event(follower, Input::Committed { at: LogId::new(other_term, last.index) });
+        assert_eq!(applied_on_followers(&cluster, leader), [0], "term {other_term}");
+    }
+    // The follower need not have received that entry yet.
+    cluster.event(follower, Input::Committed { at: LogId::new(last.term, last.index + 5) });
+    assert_eq!(applied_on_followers(&cluster, leader), [1]);
+    assert_eq!(cluster.nodes[&follower].status(cluster.now).commit, last.index);
+}
+
+#[test]
+fn among_five_voters_a_response_commits_nothing() {
+    let (mut cluster, leader) = quiet(5);
+    write(&mut cluster, leader);
+    let at = cluster.nodes[&leader].status(cluster.now).last;
+    cluster.event(1 + leader % 5, Input::Committed { at });
+    assert_eq!(applied_on_followers(&cluster, leader), [0; 4]);
+}
+
+#[test]
+fn a_response_does_not_commit_entries_that_were_not_compared_with_the_leaders() {
+    let (mut cluster, deposed) = quiet(3);
+    cluster.down = (1..=3).filter(|node| *node != deposed).collect();
+    write(&mut cluster, deposed);
+    cluster.down = vec![deposed];
+    let leader = cluster.leader();
+    let at = cluster.nodes[&leader].status(cluster.now).last;
+    assert_eq!(cluster.nodes[&deposed].status(cluster.now).last.index, at.index);
+
+    // A heartbeat that does not match makes the leader known, and repairs nothing.
+    cluster.down = vec![leader];
+    let receiver = incarnation(deposed);
+    let probe = Append { session: 1, prev: at, commit: 0, matched: 0, receiver, round: 0, entries: Vec::new() };
+    let message = Message { term: at.term, incarnation: incarnation(leader), group: 0, body: Body::Append(probe) };
+    cluster.event(deposed, Input::Message { from: leader, message });
+    cluster.event(deposed, Input::Committed { at });
+    let status = cluster.nodes[&deposed].status(cluster.now);
+    assert_eq!((status.leader, status.commit), (Some(leader), at.index - 1));
 }

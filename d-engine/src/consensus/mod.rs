@@ -183,12 +183,18 @@ impl Consensus {
         }
     }
 
-    /// Asks the leader for a read index if a caller waits for an entry that is not known to be committed. The response carries the
-    /// commit index, sooner than the leader would announce it. The caller does not depend on it, and so needs no quorum.
+    /// If a caller waits for an entry that is not known to be committed, finds out sooner than the leader would announce it: from the
+    /// response to a forwarded command, or else by asking for a read index. The caller does not depend on either, and so needs no quorum.
     fn ask_for_commit(&mut self, now: Duration) {
         let awaited = std::mem::take(&mut self.awaited);
-        let core = &self.parts.core;
-        if awaited > 0 && core.leadership().1 == Role::Follower && awaited > core.read_point().0 {
+        let is_unknown =
+            |core: &Driver| awaited > 0 && core.leadership().1 == Role::Follower && awaited > core.read_point().0;
+        if is_unknown(&self.parts.core)
+            && let Some(at) = self.parts.view.take_forwarded()
+        {
+            self.handle(now, Input::Committed { at }.into());
+        }
+        if is_unknown(&self.parts.core) {
             self.handle(now, Input::Read { id: UNATTENDED, by_lease: false }.into());
         }
     }

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use d_engine_api::Hello;
 use d_engine_api::metrics::Total;
+use d_engine_core::LogId;
 use d_engine_raft::{NodeId, Role, Status, Witness};
 use tokio::sync::watch;
 
@@ -60,6 +61,8 @@ pub(crate) struct View {
     leader: AtomicU64,
     /// Commit index and end of the lease, for reads by lease.
     pub(crate) lease: LeaseWord,
+    /// The newest forwarded command that a leader has reported as applied.
+    forwarded: Mutex<Option<LogId>>,
     pub(crate) log: SharedLog,
     pub(crate) holds: Holds,
     pub(crate) space: Space,
@@ -87,6 +90,7 @@ impl View {
             leader: AtomicU64::new(status.leader.unwrap_or(0)),
             has_seen_cluster: AtomicBool::new(false),
             lease: LeaseWord::default(),
+            forwarded: Mutex::default(),
             log: SharedLog::new(&status),
             holds: Holds::new(&status),
             space: Space::default(),
@@ -109,6 +113,17 @@ impl View {
     pub(crate) fn with_versions(mut self, versions: Versions) -> Self {
         self.versions = Arc::new(versions);
         self
+    }
+
+    /// Notes that a leader has applied a forwarded command at `at`.
+    pub(crate) fn note_forwarded(&self, at: LogId) {
+        let mut newest = lock(&self.forwarded);
+        *newest = Some(at).max(*newest);
+    }
+
+    /// The newest entry that was [noted](Self::note_forwarded) since the last call.
+    pub(crate) fn take_forwarded(&self) -> Option<LogId> {
+        lock(&self.forwarded).take()
     }
 
     pub(crate) fn refuse_to_found(&self, refuses: bool) {

@@ -95,6 +95,7 @@ impl NodeCore {
                         };
                         match forwarded.await {
                             Ok(Attempt::Done(reply)) => {
+                                self.view.note_forwarded(reply.at);
                                 spans::passed_on(leader, &reply);
                                 return Ok(reply);
                             }
