@@ -1,6 +1,6 @@
 //! Callers on a follower see a commit without waiting for a heartbeat or for the next status.
-//!
-//! Each test repeats its step so often that such waits would add up to more than the hang guard.
+
+use std::time::{Duration, Instant};
 
 use d_engine::testing::Cluster;
 use d_engine::{KvCommand, LogId, Node, Watch, Watched};
@@ -9,6 +9,8 @@ use tokio::time::timeout;
 use crate::support::{WITHIN, alone_in_memory, eventually, stable_leader};
 
 const HEARTBEAT_MS: u64 = 500;
+/// The least time between two statuses that a node publishes unasked.
+const STATUS_INTERVAL: Duration = Duration::from_millis(50);
 
 async fn write(node: &Node) -> LogId {
     eventually(|| node.propose(KvCommand::Put { key: "key".into(), value: "value".into() }.encode())).await.at
@@ -20,6 +22,7 @@ async fn waits_watches_and_streams_on_a_follower_need_no_heartbeat() {
     let cluster = builder.start().await.unwrap();
     let leader = cluster.wait_for_leader().await.unwrap();
     let follower = cluster.nodes().into_iter().find(|node| node.id() != leader.id()).unwrap();
+    // So many that waits for heartbeats would add up to more than the hang guard.
     let repeats = 5 * WITHIN.as_millis() as u64 / HEARTBEAT_MS / 4;
     let steps = async {
         for _ in 0..repeats {
@@ -43,17 +46,26 @@ async fn waits_watches_and_streams_on_a_follower_need_no_heartbeat() {
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_at_different_indexes_do_not_wait_for_the_next_status() {
     let node = alone_in_memory().await;
-    let steps = async {
-        for _ in 0..1500 {
-            let last = write(&node).await.index;
-            let next_of = |index| {
-                let mut stream = node.committed(index).unwrap();
-                async move { stream.next(1).await.unwrap().unwrap()[0].index }
-            };
-            let writes = async { [write(&node).await, write(&node).await] };
-            let (first, second, _) = tokio::join!(next_of(last + 1), next_of(last + 2), writes);
-            assert_eq!([first, second], [last + 1, last + 2]);
+    let step = async || {
+        let last = write(&node).await.index;
+        let next_of = |index| {
+            let mut stream = node.committed(index).unwrap();
+            async move { stream.next(1).await.unwrap().unwrap()[0].index }
+        };
+        let writes = async { [write(&node).await, write(&node).await] };
+        let (first, second, _) = tokio::join!(next_of(last + 1), next_of(last + 2), writes);
+        assert_eq!([first, second], [last + 1, last + 2]);
+    };
+    // Two steps that each wait for a status take at least one interval. A busy machine can only make them slower.
+    let fast_pair = async {
+        loop {
+            let started = Instant::now();
+            step().await;
+            step().await;
+            if started.elapsed() < STATUS_INTERVAL {
+                return;
+            }
         }
     };
-    timeout(WITHIN, steps).await.expect("the streams wait for the status");
+    timeout(WITHIN, fast_pair).await.expect("the streams wait for the status");
 }
