@@ -57,15 +57,12 @@ async fn streams_at_different_indexes_do_not_wait_for_the_next_status() {
         assert_eq!([first, second], [last + 1, last + 2]);
     };
     // Two steps that each wait for a status take at least one interval. A busy machine can only make them slower.
-    let fast_pair = async {
-        loop {
-            let started = Instant::now();
-            step().await;
-            step().await;
-            if started.elapsed() < STATUS_INTERVAL {
-                return;
-            }
-        }
-    };
-    timeout(WITHIN, fast_pair).await.expect("the streams wait for the status");
+    let mut fastest = Duration::MAX;
+    for _ in 0..750 {
+        let started = Instant::now();
+        timeout(WITHIN, step()).await.expect("a stream hangs");
+        timeout(WITHIN, step()).await.expect("a stream hangs");
+        fastest = fastest.min(started.elapsed());
+    }
+    assert!(fastest < STATUS_INTERVAL, "the streams wait for the status");
 }
