@@ -107,8 +107,7 @@ pub(super) fn aftermath(
     without_repair: Option<Outcome>,
 ) -> io::Result<Outcome> {
     let may_need_operator = limits.allow(Allowance::Operator);
-    // A race decides whether a clone is accepted as the member, so the run without repair may have been spared that.
-    let without_repair = without_repair.filter(|_| !(may_need_operator && has_moved_to_clone(site)));
+    let without_repair = without_repair.filter(|_| !(limits.allow(Allowance::MoveToClone) && has_moved_to_clone(site)));
     let enough = without_repair.unwrap_or(Outcome::Down);
     let (started, mut state, mut diagnosis) = (Instant::now(), (Outcome::Down, String::new()), Ok(()));
     site.within(site.rig.guard.max(SETTLE), |site| {
@@ -152,14 +151,10 @@ pub(super) fn aftermath(
     Ok(outcome)
 }
 
-/// Whether the cluster lists a member at the address of a clone that never repaired itself, and has been switched off.
+/// Whether the cluster lists a member at the address of its clone, which never repaired itself and has been switched off.
 fn has_moved_to_clone(site: &Site) -> bool {
-    let members = site.leader().map(|leader| leader.members).unwrap_or_default();
-    site.machines.iter().any(|(number, machine)| {
-        machine.node != *number
-            && machine.is_off()
-            && members.iter().any(|member| member.node == machine.node && member.address == machine.advertised)
-            && !machine.has_logged(|line| line.contains("repair step"))
+    site.members_at_clones().into_iter().any(|(node, clone)| {
+        node == clone.node && clone.is_off() && !clone.has_logged(|line| line.contains("repair step"))
     })
 }
 

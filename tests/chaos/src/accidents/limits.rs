@@ -26,9 +26,11 @@ pub(super) enum Allowance {
     SecondCluster,
     /// The nodes may end as one new, empty cluster.
     NewCluster,
+    /// A clone may be accepted as the member. A race decides that, so such a run is not compared with the one without repair.
+    MoveToClone,
 }
 
-use Allowance::{LastWrite, NewCluster, Operator, SecondCluster, WrongValue};
+use Allowance::{LastWrite, MoveToClone, NewCluster, Operator, SecondCluster, WrongValue};
 
 const DISPUTE: &str = "a bit flips in one node, and another differs or loses data";
 const NEEDS_OPERATOR: &str = "status and doctor fail and name the cause";
@@ -103,7 +105,7 @@ pub(super) const LIMITS: &[Limit] = &[
         reason: "the others cannot distinguish it from a member that has moved",
         outcome: NEEDS_OPERATOR,
         applies: |trial, _| trial.harmed(Harm::Cloned).iter().any(|node| trial.hit_twice().contains(node)),
-        allows: &[Operator],
+        allows: &[Operator, MoveToClone],
     },
 ];
 
@@ -168,6 +170,14 @@ mod tests {
     fn a_diverged_and_an_emptied_node_need_an_operator_although_a_majority_has_its_data() {
         let limits = Limits::of(&"grown:flipped-state@leader+emptied@follower".parse().unwrap(), true);
         assert!(limits.allow(Operator) && !limits.names().contains(&"a majority loses data"));
+    }
+
+    #[test]
+    fn a_clone_may_be_accepted_only_if_its_original_is_hit_too() {
+        let may_move = |trial: &str| Limits::of(&trial.parse().unwrap(), true).allow(MoveToClone);
+        assert!(may_move("cloned@leader+killed@leader"));
+        assert!(!may_move("cloned@leader+killed@follower"));
+        assert!(!may_move("cloned@leader+flipped-state@follower"));
     }
 
     #[test]

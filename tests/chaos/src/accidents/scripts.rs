@@ -233,13 +233,10 @@ pub(super) fn start_clones(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
 
 /// An original that has been running all along must still be the member, and the operator must learn of its clone.
 pub(super) fn stop_clones(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
-    let is_clone = |number: &Id| site.machines[number].node != *number && !site.machines[number].is_off();
-    let clones: Vec<Id> = site.machines.keys().copied().filter(is_clone).collect();
+    let clones: Vec<Id> = site.clones().filter(|(_, clone)| !clone.is_off()).map(|(number, _)| *number).collect();
     if site.circumstances.is_isolated() {
-        let members = site.leader().map(|leader| leader.members).unwrap_or_default();
-        let is_at_clone = |address: &String| clones.iter().any(|clone| site.machines[clone].advertised == *address);
-        if let Some(member) = members.iter().find(|member| is_at_clone(&member.address)) {
-            site.findings.add(Rule::One, "a clone displaced a running member", format!("node {}", member.node));
+        if let Some(node) = site.members_at_clones().first().map(|(node, _)| *node) {
+            site.findings.add(Rule::One, "a clone displaced a running member", format!("node {node}"));
         }
         let is_reported = |site: &mut Site| {
             // With stores on a server, a clone does not even start.

@@ -222,6 +222,18 @@ impl<'a> Site<'a> {
         statuses.filter(|status| status.leader == Some(status.node)).max_by_key(|status| status.term)
     }
 
+    /// The machines that are clones, running or not, with their numbers.
+    pub(super) fn clones(&self) -> impl Iterator<Item = (&Id, &Machine)> {
+        self.machines.iter().filter(|(number, machine)| machine.node != **number)
+    }
+
+    /// The members that the leader lists at the address of a clone, each with that clone.
+    pub(super) fn members_at_clones(&self) -> Vec<(Id, &Machine)> {
+        let members = self.leader().map(|leader| leader.members).unwrap_or_default();
+        let clone_at = |address: &str| self.clones().map(|(_, clone)| clone).find(|clone| clone.advertised == address);
+        members.iter().filter_map(|member| Some((member.node, clone_at(&member.address)?))).collect()
+    }
+
     /// Whether `/readyz` returns 200.
     pub(super) fn is_ready(&self, number: Id) -> bool {
         let probe = async {
