@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use crate::support::{WITHIN, alone_in_memory, eventually, stable_leader};
 
 const HEARTBEAT_MS: u64 = 500;
-/// The least time between two statuses that a node publishes unasked.
+/// The least time between two statuses that a node publishes unasked: `STATUS_AGE_MAX`, which is private.
 const STATUS_INTERVAL: Duration = Duration::from_millis(50);
 
 async fn write(node: &Node) -> LogId {
@@ -43,8 +43,10 @@ async fn waits_watches_and_streams_on_a_follower_need_no_heartbeat() {
     timeout(WITHIN, steps).await.expect("the follower waits for heartbeats");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn streams_at_different_indexes_do_not_wait_for_the_next_status() {
+/// Runs 750 pairs of steps, in each of which two streams wait for different entries. Returns the time of each pair, shortest first.
+///
+/// A pair whose steps both wait for a status takes at least [`STATUS_INTERVAL`].
+async fn times_of_streams_at_different_indexes() -> Vec<Duration> {
     let node = alone_in_memory().await;
     let step = async || {
         let last = write(&node).await.index;
@@ -56,13 +58,28 @@ async fn streams_at_different_indexes_do_not_wait_for_the_next_status() {
         let (first, second, _) = tokio::join!(next_of(last + 1), next_of(last + 2), writes);
         assert_eq!([first, second], [last + 1, last + 2]);
     };
-    // Two steps that each wait for a status take at least one interval. A busy machine can only make them slower.
-    let mut fastest = Duration::MAX;
+    let mut times = Vec::new();
     for _ in 0..750 {
         let started = Instant::now();
         timeout(WITHIN, step()).await.expect("a stream hangs");
         timeout(WITHIN, step()).await.expect("a stream hangs");
-        fastest = fastest.min(started.elapsed());
+        times.push(started.elapsed());
     }
-    assert!(fastest < STATUS_INTERVAL, "the streams wait for the status");
+    times.sort();
+    times
+}
+
+/// A busy machine can only make the pairs slower, so this checks the fastest.
+#[tokio::test(flavor = "multi_thread")]
+async fn streams_at_different_indexes_do_not_wait_for_the_next_status() {
+    let fastest = times_of_streams_at_different_indexes().await[0];
+    assert!(fastest < STATUS_INTERVAL, "the streams wait for the status: {fastest:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "asserts a speed"]
+async fn performance_99_of_100_streams_do_not_wait_for_the_next_status() {
+    let times = times_of_streams_at_different_indexes().await;
+    let p99 = times[times.len() * 99 / 100];
+    assert!(p99 < STATUS_INTERVAL / 2, "some streams wait for the status: {p99:?}");
 }
