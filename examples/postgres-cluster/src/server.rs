@@ -55,7 +55,8 @@ impl Server {
     /// # Errors
     /// Fails if it does not start.
     pub fn restart(&self) -> Result<()> {
-        self.run(r#"pg_ctl start -l log -o "-h '' -p 5432 -k '$PWD'" || { tail log >&2; exit 1; }"#)
+        // The accident test runs eight clusters at once, which can need more than the default of 100 connections.
+        self.run(r#"pg_ctl start -l log -o "-h '' -p 5432 -N 300 -k '$PWD'" || { tail log >&2; exit 1; }"#)
     }
 
     /// Starts PgBouncer in transaction mode, and returns its connection string. Call this only once.
