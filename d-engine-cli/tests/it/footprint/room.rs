@@ -145,6 +145,7 @@ impl Site {
     }
 
     fn build(&mut self) {
+        self.wait_until_quiet();
         self.advance();
         self.walk("build", |site| site.save(&site.root).map_err(|why| site.shown_in_status(why)));
     }
@@ -199,10 +200,12 @@ impl Site {
     }
 
     fn reclaim(&mut self) {
+        self.wait_until_quiet();
         let logged = self.node.printed().len();
         let revision = self.retry(|| self.client.delete_range(Delete::prefix("deleted/"))).revision;
         if self.case.has_history {
-            self.advance();
+            // The deletion copies the values into the history.
+            self.wait_until_quiet();
             self.retry(|| self.client.compact(revision + 1));
         }
         self.advance();
@@ -247,19 +250,33 @@ impl Site {
     /// Polls until the job has finished, or has named its need and written almost nothing for a while.
     fn settle(&self, step: &str, may_wait: bool, poll: impl Fn() -> Result<(), String>) -> Result<(), String> {
         let started = Instant::now();
-        let mut quiet_since = started;
-        let mut written = self.written_bytes();
+        let mut is_quiet = self.watch_writes();
         while let Err(why) = poll() {
-            if self.written_bytes() - written > MIB / 2 {
-                quiet_since = Instant::now();
-                written = self.written_bytes();
-            } else if may_wait && why.contains(NEEDS) && quiet_since.elapsed() >= QUIET {
+            if is_quiet() && may_wait && why.contains(NEEDS) {
                 return Err(why);
             }
             assert!(started.elapsed() < 2 * PATIENCE, "{step} neither finishes nor waits: {why}");
             std::thread::sleep(Duration::from_millis(250));
         }
         Ok(())
+    }
+
+    /// Lets the node apply the earlier commands and finish its background writes. If a volume shrank during one of those, it would fail
+    /// despite its space check, and the store would accept nothing until there was room to reopen it.
+    fn wait_until_quiet(&self) {
+        self.advance();
+        eventually("the node has stopped writing", self.watch_writes());
+    }
+
+    /// Returns a function that tells whether the node has written almost nothing for [`QUIET`].
+    fn watch_writes(&self) -> impl FnMut() -> bool {
+        let (mut since, mut written) = (Instant::now(), self.written_bytes());
+        move || {
+            if self.written_bytes() - written > MIB / 2 {
+                (since, written) = (Instant::now(), self.written_bytes());
+            }
+            since.elapsed() >= QUIET
+        }
     }
 
     /// If the budget has refused a build with `why`, returns what `status` says about that instead.
