@@ -142,6 +142,8 @@ pub trait KvStore: Send + Sync + 'static {
     }
 
     /// Applies the batch atomically. The writes are readable on return, and durable after [`flush`](KvStore::flush).
+    ///
+    /// A part of a batch must never be readable. If an error leaves one, reads must fail until the store is reopened.
     fn write(&self, batch: WriteBatch) -> Result<(), Error>;
 
     /// Deletes every key in the range. The deletions are durable after [`flush`](KvStore::flush), and need not be atomic. No other

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use d_engine_core::sync::{lock, read_lock, write_lock};
+use d_engine_core::sync::{lock, write_lock};
 use d_engine_core::{Direction, Error, KeyRange, Result, WriteBatch, WriteOp};
 
 use crate::database::Database;
@@ -31,6 +31,8 @@ pub(crate) struct Trees {
     // Trees before the database: its last handle closes sled. Held exclusively while a batch is applied, so that scans
     // see whole batches.
     current: RwLock<Generation>,
+    /// The error that has left only a part of a batch in `current`.
+    interruption: OnceLock<Error>,
     /// How often `current` has been held exclusively.
     writes: AtomicU64,
     journal: Journal,
@@ -59,6 +61,7 @@ impl Trees {
             Journal::open(&database, recovery, |(key, stored)| current.apply(&database, key, stored.as_ref()))?;
         Ok(Self {
             current: RwLock::new(current),
+            interruption: OnceLock::new(),
             writes: AtomicU64::new(0),
             journal,
             writer: Mutex::new(()),
@@ -67,8 +70,10 @@ impl Trees {
         })
     }
 
-    fn current(&self) -> RwLockReadGuard<'_, Generation> {
-        read_lock(&self.current)
+    /// Fails if the pairs include only a part of a batch. After any other failure, they can still be read.
+    fn current(&self) -> Result<RwLockReadGuard<'_, Generation>> {
+        let current = self.current.read().map_err(|_| panicked())?;
+        self.interruption.get().map_or(Ok(current), |error| Err(lasting(error)))
     }
 
     fn current_mut(&self) -> RwLockWriteGuard<'_, Generation> {
@@ -85,14 +90,14 @@ impl Trees {
     }
 
     fn lock_writer(&self) -> Result<MutexGuard<'_, ()>> {
-        let writer = self.writer.lock().map_err(|_| Error::Poisoned { why: "a write to the store panicked".into() })?;
+        let writer = self.writer.lock().map_err(|_| panicked())?;
         self.database.check()?;
         Ok(writer)
     }
 
     /// Adds pairs to a database that does not count yet, and so needs no journal.
     pub(crate) fn fill(&self, sorted: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
-        let current = self.current();
+        let current = self.current()?;
         let mut admitted = 0;
         for pair in sorted {
             let (key, value) = pair?;
@@ -108,7 +113,7 @@ impl Trees {
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.current().get(&self.database, key)
+        self.current()?.get(&self.database, key)
     }
 
     pub(crate) fn scan_within(
@@ -123,7 +128,7 @@ impl Trees {
         }
         // Loading pages can take long, so the first attempt lets writes in between two pairs. If one does get in, the pairs are read
         // again under the lock, now from the cache.
-        let mut current = self.current();
+        let mut current = self.current()?;
         let mut scan = Scan::new(&current, range, limit, bytes, direction);
         let writes = self.writes();
         loop {
@@ -132,7 +137,7 @@ impl Trees {
                 ended if self.writes() == writes => return ended.map(|_| scan.found),
                 _ => break,
             }
-            current = self.current();
+            current = self.current()?;
         }
         let mut scan = Scan::new(&current, range, limit, bytes, direction);
         while scan.advance(&current, &self.database)? {}
@@ -153,12 +158,15 @@ impl Trees {
                 WriteOp::Delete(key) => latest.insert(&key[..], None),
             };
         }
-        let encode = |value: &Bytes| self.current().encode(&self.database, value);
+        let encode = |value: &Bytes| self.current()?.encode(&self.database, value);
         let changes = latest.into_iter().map(|(key, value)| Ok((key, value.map(encode).transpose()?)));
         let changes = changes.collect::<Result<Vec<_>>>()?;
         self.journal.atomically(&self.database, &changes, || {
             let current = self.current_mut();
-            changes.iter().try_for_each(|(key, stored)| current.apply(&self.database, key, stored.as_ref()))
+            let applied =
+                changes.iter().try_for_each(|(key, stored)| current.apply(&self.database, key, stored.as_ref()));
+            // Recorded before the readers get the lock.
+            applied.inspect_err(|error| drop(self.interruption.set(lasting(error))))
         })
     }
 
@@ -172,9 +180,22 @@ impl Trees {
 
     /// At one point in time, though there are no views.
     pub(crate) fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
-        let current = self.current();
+        let current = self.current()?;
         keys.iter().map(|key| current.get(&self.database, key)).collect()
     }
+}
+
+/// What later calls return after `error`. Damage stays recognisable, because the first caller may be a job that ignores errors.
+fn lasting(error: &Error) -> Error {
+    match error {
+        Error::Corrupt { place, .. } => Error::corrupt(place),
+        Error::Poisoned { why } => Error::Poisoned { why: why.clone() },
+        _ => Error::Poisoned { why: error.to_string() },
+    }
+}
+
+fn panicked() -> Error {
+    Error::Poisoned { why: "a write to the store panicked".into() }
 }
 
 /// The total length of the keys and values in a batch.
@@ -184,4 +205,50 @@ pub(crate) fn payload_bytes(batch: &WriteBatch) -> usize {
         WriteOp::Delete(key) => key.len(),
     };
     batch.ops.iter().map(len).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::database::Content;
+
+    #[test]
+    fn a_batch_that_fails_halfway_cannot_be_read() {
+        for recovery in [Recovery::Replay, Recovery::Rebuild] {
+            let dir = tempfile::tempdir().unwrap();
+            let trees = Trees::open(Database::open(dir.path(), Content::Data, 1 << 20).unwrap(), recovery).unwrap();
+            let write = |value: &'static str| {
+                let mut batch = WriteBatch::new();
+                batch.put("first", value);
+                batch.put(vec![b'z'; 200], value);
+                trees.write(batch)
+            };
+            write("old").unwrap();
+            // A damaged branch makes the second change fail.
+            let [_, long_keys, _] = generation::tree_names(0);
+            let long_keys = trees.database.tree(&long_keys).unwrap();
+            long_keys.insert(long_keys.first().unwrap().unwrap().0, "").unwrap();
+            assert!(matches!(write("new"), Err(Error::Corrupt { .. })));
+
+            let reads = [
+                trees.get(b"first").map(drop),
+                trees.get_many(&["first".into()]).map(drop),
+                trees
+                    .scan_within(
+                        KeyRange { end: std::ops::Bound::Excluded(b"g"), ..KeyRange::ALL },
+                        1,
+                        1,
+                        Direction::Forward,
+                    )
+                    .map(drop),
+            ];
+            assert!(reads.iter().all(|read| matches!(read, Err(Error::Corrupt { .. }))), "{reads:?}");
+        }
+    }
+
+    #[test]
+    fn a_full_disk_is_not_reported_as_damage() {
+        let full = Error::io("writing", rustix::io::Errno::NOSPC.into());
+        assert!(matches!(lasting(&lasting(&full)), Error::Poisoned { why } if why == full.to_string()));
+    }
 }
