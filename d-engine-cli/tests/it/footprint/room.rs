@@ -23,6 +23,8 @@ const AMPLE_BYTES: u64 = 2048 * MIB;
 const VALUE_BYTES: u64 = MIB / 2;
 /// A waiting job is watched for longer than the interval between a leader's offers of a snapshot.
 const QUIET: Duration = Duration::from_millis(3_500);
+/// Just less than sled requires for a write.
+const SLED_SHORT_BYTES: u64 = 15 * MIB;
 const NEEDS: &str = "MiB free on the volume of";
 
 #[derive(Debug, Clone, Copy)]
@@ -209,6 +211,11 @@ impl Site {
             self.retry(|| self.client.compact(revision + 1));
         }
         self.advance();
+        if self.case.flags.contains(&"--engine=sled") {
+            // It is removing the records now. This stops that, and leaves room for the writes that it has already accepted.
+            self.leave(SLED_SHORT_BYTES);
+            eventually("the node has stopped writing", self.watch_writes());
+        }
         self.walk("reclaim", |site| {
             if disk_bytes(&site.root.0.join("n3/kv")) < site.case.data_mib * MIB * 7 / 8 {
                 return Ok(());
@@ -225,9 +232,7 @@ impl Site {
         let case = self.case;
         let steps = case.steps.iter().map(|percent| case.data_mib * MIB * percent / 100);
         for free in steps.chain([AMPLE_BYTES]) {
-            // The reserve alone would hold this little data. The node may have released it already.
-            let _ = std::fs::remove_file(self.root.0.join("n3/RESERVE"));
-            self.volumes.iter().for_each(|volume| volume.leave(free));
+            self.leave(free);
             let step = format!("{:?}: {job} with {} MiB free", self.case, free / MIB);
             let outcome = self.settle(&step, free < AMPLE_BYTES, || poll(self));
             println!("{step}: {outcome:?}");
@@ -245,6 +250,13 @@ impl Site {
             }
         }
         self.volumes.iter().for_each(|volume| volume.resize(AMPLE_BYTES));
+    }
+
+    /// Leaves `bytes` free on each of the node's volumes.
+    fn leave(&self, bytes: u64) {
+        // The reserve alone would hold this little data. The node may have released it already.
+        let _ = std::fs::remove_file(self.root.0.join("n3/RESERVE"));
+        self.volumes.iter().for_each(|volume| volume.leave(bytes));
     }
 
     /// Polls until the job has finished, or has named its need and written almost nothing for a while.
