@@ -141,6 +141,13 @@ impl Directory {
         Need::Write(bytes + RESERVE_BYTES).check("writing to the store", self.volume(), &self.path)
     }
 
+    /// Like [`check_space`](Self::check_space), for a replacement that frees `returned_bytes` once it is installed. It may borrow that
+    /// much of the reserve, because no commit runs meanwhile, and its own failure leaves the store usable.
+    pub(crate) fn check_space_to_replace(&self, bytes: u64, returned_bytes: u64) -> Result<()> {
+        let need = Need::Reclaim { bytes, kept_free: RESERVE_BYTES.saturating_sub(returned_bytes) };
+        need.check("writing to the store", self.volume(), &self.path)
+    }
+
     /// The most bytes for which [`check_space`](Self::check_space) succeeds.
     pub(crate) fn room_for_commit(&self) -> u64 {
         self.volume().map_or(u64::MAX, |volume| volume.free.saturating_sub(RESERVE_BYTES))

@@ -47,7 +47,7 @@ impl RedbKvStore {
         let tree = match directory.store()? {
             Some(file) => Tree::open(PacedFile::wrap(file, &directory.pauses), directory.store_path(), settings)?,
             // redb cannot open a file whose creation was interrupted, so the first file is also written under another name.
-            None => replace_file(&directory, settings, &mut std::iter::empty())?,
+            None => replace_file(&directory, settings, 0, &mut std::iter::empty())?,
         };
         directory.mark_used()?;
         let commits = Commits::new(tree, directory, recent::bytes_max(settings.cache_bytes));
@@ -64,8 +64,14 @@ impl RedbKvStore {
         View::of(self.commits.current())
     }
 
-    fn replace(&self, writer: &mut Writer<'_>, sorted: &mut dyn Iterator<Item = Result<Pair>>) -> Result<()> {
-        let tree = replace_file(&self.commits.directory, self.settings, sorted)?;
+    /// `returned_bytes` is the space that the old file is known to free.
+    fn replace(
+        &self,
+        writer: &mut Writer<'_>,
+        returned_bytes: u64,
+        sorted: &mut dyn Iterator<Item = Result<Pair>>,
+    ) -> Result<()> {
+        let tree = replace_file(&self.commits.directory, self.settings, returned_bytes, sorted)?;
         self.commits.current().tree.retire();
         writer.advance(self.commits.directory.sync().map(|()| tree))
     }
@@ -78,7 +84,7 @@ impl RedbKvStore {
         let kept = self.commits.directory.keep_damaged();
         let replaced = writer.commit().and_then(|()| {
             let layers = self.commits.current();
-            self.replace(&mut writer, &mut layers.tree.pairs(KeyRange::ALL)?)
+            self.replace(&mut writer, 0, &mut layers.tree.pairs(KeyRange::ALL)?)
         });
         if replaced.is_ok() {
             return Ok(Some(damage));
@@ -128,7 +134,9 @@ impl KvStore for RedbKvStore {
         self.waiting_replacements.fetch_add(1, Ordering::Relaxed);
         let _replacing = unpoisoned(self.replacing.lock());
         self.waiting_replacements.fetch_sub(1, Ordering::Relaxed);
-        self.replace(&mut self.commits.exclusive()?, sorted)
+        let mut writer = self.commits.exclusive()?;
+        // Commits may have used up everything but the reserve, and only smaller contents can then end the shortage.
+        self.replace(&mut writer, self.commits.directory.store_bytes().unwrap_or(0), sorted)
     }
 
     /// If the range holds at least a quarter of the keys, copies the other keys to a new file. This is faster than deleting, and
@@ -147,7 +155,7 @@ impl KvStore for RedbKvStore {
         if is_large && tree.pairs(range)?.nth(quarter).transpose()?.is_some() {
             let before = opposite(range.start).map(|end| tree.pairs(KeyRange { end, ..KeyRange::ALL })).transpose()?;
             let after = opposite(range.end).map(|start| tree.pairs(KeyRange { start, ..KeyRange::ALL })).transpose()?;
-            match self.replace(&mut writer, &mut before.into_iter().chain(after).flatten()) {
+            match self.replace(&mut writer, 0, &mut before.into_iter().chain(after).flatten()) {
                 // There is no room for a copy. Deleting at least makes the pages reusable.
                 Err(Error::NoSpace { .. }) => {}
                 replaced => return replaced,
@@ -209,11 +217,12 @@ impl fmt::Debug for RedbKvStore {
 fn replace_file(
     directory: &Directory,
     settings: Settings,
+    returned_bytes: u64,
     sorted: &mut dyn Iterator<Item = Result<Pair>>,
 ) -> Result<Tree> {
     let mut replace = || {
         let file: Arc<dyn StorageBackend> = PacedFile::wrap(directory.create_replacement()?, &directory.pauses);
-        fill(directory, Arc::clone(&file), recent::bytes_max(settings.cache_bytes), sorted)?;
+        fill(directory, Arc::clone(&file), recent::bytes_max(settings.cache_bytes), returned_bytes, sorted)?;
         let tree = Tree::open(file, directory.store_path(), settings)?;
         directory.install_replacement().map(|()| tree)
     };
@@ -234,6 +243,7 @@ fn fill(
     directory: &Directory,
     file: Arc<dyn StorageBackend>,
     part_bytes: usize,
+    returned_bytes: u64,
     sorted: &mut dyn Iterator<Item = Result<Pair>>,
 ) -> Result<()> {
     let mut sorted = sorted.fuse();
@@ -246,7 +256,7 @@ fn fill(
             part.push((key, value));
         }
         if !part.is_empty() {
-            directory.check_space(2 * bytes as u64)?;
+            directory.check_space_to_replace(2 * bytes as u64, returned_bytes)?;
         }
         Ok(part)
     };

@@ -295,6 +295,30 @@ fn redb_commits_a_buffer_in_steps_if_its_worst_case_does_not_fit() {
     assert!(open().scan(KeyRange::ALL, usize::MAX, Direction::Forward).unwrap().into_iter().eq(model));
 }
 
+#[test]
+fn redb_takes_smaller_contents_after_its_commits_have_used_up_the_room() {
+    use d_engine_core::{Backend as _, BackendOptions, Error, KvStore as _};
+    let Some(disk) = disk() else { return };
+    let store = d_engine_redb::Redb::open_data(disk.dir(), &BackendOptions::default()).unwrap();
+    let replace =
+        |pairs: u8| store.replace_all(&mut (0..pairs).map(|key| Ok((vec![key].into(), vec![7; MIB / 2].into()))));
+    let filler = File::create(disk.dir().with_file_name("filler")).unwrap();
+    let leave_only_the_reserve = || {
+        let space = rustix::fs::fstatvfs(&filler).unwrap();
+        let len = filler.metadata().unwrap().len() + space.f_bavail * space.f_frsize - 32 * MIB as u64;
+        rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, len).unwrap();
+    };
+    replace(40).unwrap();
+    leave_only_the_reserve();
+    assert!(matches!(replace(40), Err(Error::NoSpace { .. })));
+    assert!(store.get(&[39]).unwrap().is_some());
+    replace(1).unwrap();
+    assert!(store.get(&[39]).unwrap().is_none());
+
+    leave_only_the_reserve();
+    assert!(matches!(replace(8), Err(Error::NoSpace { .. })), "the next commit would have no room");
+}
+
 /// Records how many snapshots exist, complete or not, when the store is first flushed.
 struct FirstFlush {
     snapshots: PathBuf,
