@@ -64,7 +64,7 @@ impl RedbKvStore {
         View::of(self.commits.current())
     }
 
-    /// `returned_bytes` is the space that the old file is known to free.
+    /// `returned_bytes` is the space that the old file frees once its last view has ended.
     fn replace(
         &self,
         writer: &mut Writer<'_>,

@@ -31,7 +31,7 @@ pub(crate) struct Trees {
     // Trees before the database: its last handle closes sled. Held exclusively while a batch is applied, so that scans
     // see whole batches.
     current: RwLock<Generation>,
-    /// The error that has left only a part of a batch in `current`.
+    /// The error that may have left only a part of a batch in `current`.
     interruption: OnceLock<Error>,
     /// How often `current` has been held exclusively.
     writes: AtomicU64,
@@ -70,7 +70,7 @@ impl Trees {
         })
     }
 
-    /// Fails if the pairs include only a part of a batch. After any other failure, they can still be read.
+    /// Fails once a batch has failed while it was being applied. After any other failure, the pairs can still be read.
     fn current(&self) -> Result<RwLockReadGuard<'_, Generation>> {
         let current = self.current.read().map_err(|_| panicked())?;
         self.interruption.get().map_or(Ok(current), |error| Err(lasting(error)))

@@ -212,7 +212,7 @@ impl Site {
         }
         self.advance();
         if self.case.flags.contains(&"--engine=sled") {
-            // It is removing the records now. This stops that, and leaves room for the writes that it has already accepted.
+            // sled is removing the records in the background. This leaves too little for a new write, but the accepted ones fit.
             self.leave(SLED_SHORT_BYTES);
             eventually("the node has stopped writing", self.watch_writes());
         }
