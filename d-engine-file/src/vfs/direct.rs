@@ -3,19 +3,47 @@
 //! Such a write is no more durable than any other, and still needs an fsync.
 
 use std::cell::RefCell;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{IoSlice, Write as _};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 
-/// The alignment of the offset, the length and the memory, which suits every common device.
+use memmap2::{Advice, MmapMut};
+
+/// The alignment of the offset and the length, which suits every common device.
 const BLOCK_LEN: usize = 4096;
 /// Shorter writes gain nothing.
 const LEN_MIN: usize = 128 << 10;
+/// The size of a huge page.
 const LEN_MAX: usize = 2 << 20;
+const HUGE_PAGE_SETTING: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
 
 thread_local! {
-    static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+    static BUFFER: RefCell<Option<HugePage>> = RefCell::new(HugePage::new());
+}
+
+/// Physically contiguous memory, if the kernel can find it.
+///
+/// The device reads a direct write from the caller's memory. If that is scattered over small pages, some virtual disks take longer than
+/// for a write through the page cache.
+struct HugePage(MmapMut);
+
+impl HugePage {
+    /// Returns `None` if the system has no transparent huge pages, or has turned them off.
+    fn new() -> Option<Self> {
+        if fs::read_to_string(HUGE_PAGE_SETTING).ok()?.contains("[never]") {
+            return None;
+        }
+        // Twice the size always contains an aligned page. The rest is never touched.
+        let memory = MmapMut::map_anon(2 * LEN_MAX).ok()?;
+        memory.advise(Advice::HugePage).ok()?;
+        Some(Self(memory))
+    }
+
+    fn first_bytes(&mut self, len: usize) -> Option<&mut [u8]> {
+        let start = self.0.as_ptr().align_offset(LEN_MAX);
+        self.0.get_mut(start..)?.get_mut(..len)
+    }
 }
 
 /// Writes the start of `parts`, and returns its length.
@@ -26,16 +54,12 @@ pub(super) fn write(file: &File, parts: &[IoSlice<'_>], offset: u64) -> Option<u
     if len < LEN_MIN || !offset.is_multiple_of(BLOCK_LEN as u64) {
         return None;
     }
-    // Readers share the file's own descriptor, and their reads are not aligned.
-    let flags = rustix::fs::OFlags::DIRECT.bits() as i32;
-    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-    let direct = File::options().write(true).custom_flags(flags).open(path).ok()?;
     BUFFER.with_borrow_mut(|buffer| {
-        if buffer.len() < len + BLOCK_LEN {
-            buffer.resize(len + BLOCK_LEN, 0);
-        }
-        let start = buffer.as_ptr().align_offset(BLOCK_LEN);
-        let aligned = buffer.get_mut(start..)?.get_mut(..len)?;
+        let aligned = buffer.as_mut()?.first_bytes(len)?;
+        // Readers share the file's own descriptor, and their reads are not aligned.
+        let flags = rustix::fs::OFlags::DIRECT.bits() as i32;
+        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+        let direct = File::options().write(true).custom_flags(flags).open(path).ok()?;
         (&mut *aligned).write_vectored(parts).ok().filter(|copied| *copied == len)?;
         direct.write_at(aligned, offset).ok()
     })
@@ -46,6 +70,25 @@ mod tests {
     use super::*;
     use crate::vfs::os_disk::OsFile;
     use crate::vfs::{VfsFile as _, write_whole};
+
+    #[test]
+    fn the_buffer_asks_for_one_whole_huge_page() {
+        let is_offered = fs::read_to_string(HUGE_PAGE_SETTING).is_ok_and(|setting| !setting.contains("[never]"));
+        let page = HugePage::new();
+        assert_eq!(page.is_some(), is_offered);
+        let Some(mut page) = page else { return };
+        let address = page.first_bytes(LEN_MAX).unwrap().as_ptr().addr();
+        assert!(address.is_multiple_of(LEN_MAX));
+
+        let contains_buffer = |line: &str| {
+            let (start, end) = line.split(' ').next()?.split_once('-')?;
+            Some((usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?).contains(&address))
+        };
+        let mappings = fs::read_to_string("/proc/self/smaps").unwrap();
+        let mut mapping = mappings.lines().skip_while(|line| contains_buffer(line) != Some(true));
+        let flags = mapping.find_map(|line| line.strip_prefix("VmFlags:")).unwrap();
+        assert!(flags.split(' ').any(|flag| flag == "hg"), "{flags}");
+    }
 
     #[test]
     fn writes_of_any_length_and_alignment_replace_cached_pages() {
