@@ -14,18 +14,18 @@ use memmap2::{Advice, MmapMut};
 const BLOCK_LEN: usize = 4096;
 /// Shorter writes gain nothing.
 const LEN_MIN: usize = 128 << 10;
-/// The size of a huge page.
+/// The maximum length of one write: one huge page on x86-64.
 const LEN_MAX: usize = 2 << 20;
 const HUGE_PAGE_SETTING: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
 
 thread_local! {
-    static BUFFER: RefCell<Option<HugePage>> = RefCell::new(HugePage::new());
+    static BUFFER: RefCell<Option<HugePage>> = const { RefCell::new(None) };
 }
 
 /// Physically contiguous memory, if the kernel can find it.
 ///
-/// The device reads a direct write from the caller's memory. If that is scattered over small pages, some virtual disks take longer than
-/// for a write through the page cache.
+/// The device reads a direct write from the caller's memory. If that memory is scattered over small pages, a direct write is
+/// slower than a buffered one on some virtual disks.
 struct HugePage(MmapMut);
 
 impl HugePage {
@@ -34,7 +34,7 @@ impl HugePage {
         if fs::read_to_string(HUGE_PAGE_SETTING).ok()?.contains("[never]") {
             return None;
         }
-        // Twice the size always contains an aligned page. The rest is never touched.
+        // A mapping of twice the size always contains an aligned huge page. The rest is never touched.
         let memory = MmapMut::map_anon(2 * LEN_MAX).ok()?;
         memory.advise(Advice::HugePage).ok()?;
         Some(Self(memory))
@@ -48,13 +48,16 @@ impl HugePage {
 
 /// Writes the start of `parts`, and returns its length.
 ///
-/// After `None`, write them in the usual way, which also reports any error. Not every file system supports `O_DIRECT`.
+/// After `None`, write them in the usual way, which also reports any error. Not every file system supports `O_DIRECT`, and not
+/// every system has huge pages.
 pub(super) fn write(file: &File, parts: &[IoSlice<'_>], offset: u64) -> Option<usize> {
     let len = parts.iter().map(|part| part.len()).sum::<usize>().min(LEN_MAX) / BLOCK_LEN * BLOCK_LEN;
     if len < LEN_MIN || !offset.is_multiple_of(BLOCK_LEN as u64) {
         return None;
     }
     BUFFER.with_borrow_mut(|buffer| {
+        // A failure is not remembered, because a shortage of memory or descriptors can end.
+        *buffer = buffer.take().or_else(HugePage::new);
         let aligned = buffer.as_mut()?.first_bytes(len)?;
         // Readers share the file's own descriptor, and their reads are not aligned.
         let flags = rustix::fs::OFlags::DIRECT.bits() as i32;
@@ -76,7 +79,9 @@ mod tests {
         let is_offered = fs::read_to_string(HUGE_PAGE_SETTING).is_ok_and(|setting| !setting.contains("[never]"));
         let page = HugePage::new();
         assert_eq!(page.is_some(), is_offered);
-        let Some(mut page) = page else { return };
+        let Some(mut page) = page else {
+            return eprintln!("NOT CHECKED: direct writes require transparent huge pages");
+        };
         let address = page.first_bytes(LEN_MAX).unwrap().as_ptr().addr();
         assert!(address.is_multiple_of(LEN_MAX));
 
