@@ -37,7 +37,7 @@ impl State {
 
 fn unpack(archive: &str) -> TempDir {
     let unpacked = tempfile::tempdir().unwrap();
-    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released/data").join(archive);
+    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/data/releases").join(archive);
     let decoder = ruzstd::decoding::StreamingDecoder::new(File::open(packed).unwrap()).unwrap();
     tar::Archive::new(decoder).unpack(unpacked.path()).unwrap();
     unpacked

@@ -20,7 +20,7 @@ use tempfile::TempDir;
 
 fn unpack() -> TempDir {
     let unpacked = tempfile::tempdir().unwrap();
-    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/data/fee3edb/documents.tar.gz");
+    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/releases/fee3edb/documents.tar.gz");
     assert!(Command::new("tar").arg("-xzf").arg(packed).arg("-C").arg(unpacked.path()).status().unwrap().success());
     unpacked
 }

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 fn unpack() -> TempDir {
     let unpacked = tempfile::tempdir().unwrap();
-    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/data/fee3edb/object-store.tar.zst");
+    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/releases/fee3edb/object-store.tar.zst");
     let decoder = ruzstd::decoding::StreamingDecoder::new(File::open(packed).unwrap()).unwrap();
     tar::Archive::new(decoder).unpack(unpacked.path()).unwrap();
     unpacked

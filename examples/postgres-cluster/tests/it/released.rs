@@ -22,7 +22,7 @@ async fn the_databases_of_8fc0e7f_open_whole() {
 async fn open_whole(archive: &str, options: &[(&str, &str)]) {
     let unpacked = tempfile::tempdir().unwrap();
     let dir = unpacked.path();
-    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/data").join(archive);
+    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/releases").join(archive);
     let decoder = ruzstd::decoding::StreamingDecoder::new(File::open(packed).unwrap()).unwrap();
     tar::Archive::new(decoder).unpack(dir).unwrap();
 

@@ -14,7 +14,7 @@ d_engine::app_tests!(
         true => set(rng.u32(..8), "text", rng.u64(..100)),
         false => cancel(rng.u32(..8)),
     },
-    recordings = "data/5f5ef2b/recordings"
+    recordings = "../data/releases/5f5ef2b/recordings"
 );
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,7 +11,7 @@ use crate::support::WITHIN;
 
 pub(crate) fn unpack(name: &str) -> TempDir {
     let unpacked = tempfile::tempdir().unwrap();
-    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/d2a2840/{name}.tar.zst"));
+    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../data/releases/d2a2840/{name}.tar.zst"));
     let decoder = ruzstd::decoding::StreamingDecoder::new(File::open(packed).unwrap()).unwrap();
     tar::Archive::new(decoder).unpack(unpacked.path()).unwrap();
     unpacked

@@ -12,7 +12,7 @@ pub(crate) use earlier::{assert_has_export, config, start};
 
 pub(crate) fn unpack(name: &str) -> TempDir {
     let unpacked = tempfile::tempdir().unwrap();
-    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/fee3edb/{name}.tar.zst"));
+    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../data/releases/fee3edb/{name}.tar.zst"));
     let decoder = ruzstd::decoding::StreamingDecoder::new(File::open(packed).unwrap()).unwrap();
     tar::Archive::new(decoder).unpack(unpacked.path()).unwrap();
     unpacked
