@@ -23,6 +23,8 @@ mod credentials;
 mod custom_commands;
 mod cut_off;
 mod damaged_tail;
+#[path = "../../../tests/data/unpack.rs"]
+mod data;
 mod dead_ends;
 mod existing_data;
 mod external_stores;

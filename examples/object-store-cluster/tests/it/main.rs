@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod cluster;
+#[path = "../../../../tests/data/unpack.rs"]
+mod data;
 mod laws;
 mod released;
 mod store;

@@ -1,6 +1,6 @@
 //! A bucket that a released version wrote, with its node's directory. The bucket is a directory, which has the same objects as in S3.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -8,15 +8,10 @@ use std::time::Duration;
 use d_engine::key_value::Range;
 use d_engine::{Backend as _, Node, NodeConfig};
 use object_store_cluster::Bucket;
-use tempfile::TempDir;
 
-fn unpack() -> TempDir {
-    let unpacked = tempfile::tempdir().unwrap();
-    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/releases/fee3edb/object-store.tar.zst");
-    let decoder = ruzstd::decoding::StreamingDecoder::new(File::open(packed).unwrap()).unwrap();
-    tar::Archive::new(decoder).unpack(unpacked.path()).unwrap();
-    unpacked
-}
+use crate::data::unpack;
+
+const RELEASE: &str = "fee3edb/object-store.tar.zst";
 
 fn url(root: &Path) -> String {
     url::Url::from_file_path(root.join("bucket")).unwrap().into()
@@ -33,7 +28,7 @@ async fn start(root: &Path) -> Node {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_bucket_of_fee3edb_opens_whole() {
-    let unpacked = unpack();
+    let unpacked = unpack(RELEASE);
     let root = unpacked.path();
     for _ in 0..2 {
         let node = start(root).await;
@@ -51,7 +46,7 @@ async fn the_bucket_of_fee3edb_opens_whole() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn store_prune_keeps_the_store_of_fee3edb_and_its_json_fields() {
-    let unpacked = unpack();
+    let unpacked = unpack(RELEASE);
     let root = unpacked.path();
     let name = fs::read_to_string(root.join("node/kv/PREFIX")).unwrap();
     let node = start(root).await;
