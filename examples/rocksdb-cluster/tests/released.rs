@@ -1,12 +1,15 @@
-//! The data directory and the archive of a document store that a released version wrote.
+//! The data directories and the archives of document stores that released versions wrote.
 //!
-//! The client `writer` stored the documents `d01` to `d30`, which the database and the archive have. The log also stores `d31` to `d40`,
-//! and deletes `d01` with sequence number 41.
+//! In each, the client `writer` stored the documents `d01` to `d30`, which the database and the archive have. The log also stores `d31`
+//! to `d40`, and deletes `d01` with sequence number 41. In 7c710aa, the client `mover` also renamed `d30` to `moved` and back before the
+//! archive was saved, which needs version 2.
 #![allow(clippy::unwrap_used, reason = "a test")]
+
+#[path = "../../../tests/data/unpack.rs"]
+mod data;
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use d_engine::archive::Archive;
@@ -14,19 +17,17 @@ use d_engine::recovery::{Restore, restore};
 use d_engine::state_machine::{Bytes, Entry, EntryKind, Error, SnapshotChecksum, StateDigest, StateMachine};
 use d_engine::storage::directory::{FileLock, copy_dir};
 use d_engine::{Node, NodeBuilder, NodeConfig};
-use documents::Documents;
 use documents::command::Header;
 use tempfile::TempDir;
 
-fn unpack() -> TempDir {
-    let unpacked = tempfile::tempdir().unwrap();
-    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/releases/fee3edb/documents.tar.gz");
-    assert!(Command::new("tar").arg("-xzf").arg(packed).arg("-C").arg(unpacked.path()).status().unwrap().success());
-    unpacked
+const RELEASES: [&str; 2] = ["fee3edb", "7c710aa"];
+
+fn unpack(release: &str) -> TempDir {
+    data::unpack(&format!("{release}/documents.tar.zst"))
 }
 
 fn builder(dir: &Path) -> NodeBuilder {
-    Node::builder(NodeConfig::for_dir(dir).request_timeout_ms(60_000)).open_state_machine(Documents::open)
+    Node::builder(NodeConfig::for_dir(dir).request_timeout_ms(60_000)).open_state_machine(documents::open::<2>)
 }
 
 async fn start(dir: &Path) -> Node {
@@ -74,16 +75,18 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn the_database_of_fee3edb_keeps_its_digest() {
-    let unpacked = unpack();
-    let documents = Documents::open(&unpacked.path().join("node/state")).unwrap();
-    assert_eq!(digest(&documents), released_digest(&unpacked));
+fn each_database_keeps_its_digest() {
+    for release in RELEASES {
+        let unpacked = unpack(release);
+        let documents = documents::open::<2>(&unpacked.path().join("node/state")).unwrap();
+        assert_eq!(digest(&documents), released_digest(&unpacked), "{release}");
+    }
 }
 
 #[tokio::test]
 async fn a_new_member_has_the_digests_and_snapshots_of_fee3edb() {
-    let unpacked = unpack();
-    let last = Documents::open(&unpacked.path().join("node/state")).unwrap().last_applied();
+    let unpacked = unpack("fee3edb");
+    let last = documents::open::<2>(&unpacked.path().join("node/state")).unwrap().last_applied();
     let new = documents::open::<2>(&unpacked.path().join("new")).unwrap();
     assert_eq!(digest(&new), StateDigest::of(1, SnapshotChecksum::of(b"").as_ref()));
     let chunk = (1..=30).map(|number| {
@@ -105,75 +108,100 @@ async fn a_new_member_has_the_digests_and_snapshots_of_fee3edb() {
 #[test]
 fn the_highest_database_of_fee3edb_is_migrated_after_any_crash() {
     for leftovers in [&["9", "incoming"][..], &["9"], &["incoming"]] {
-        let unpacked = unpack();
+        let unpacked = unpack("fee3edb");
         let state = unpacked.path().join("node/state");
         fs::rename(state.join("1"), state.join("10")).unwrap();
         for name in leftovers {
             fs::create_dir(state.join(name)).unwrap();
             fs::write(state.join(name).join("000012.sst"), "half removed").unwrap();
         }
-        assert_eq!(digest(&Documents::open(&state).unwrap()), released_digest(&unpacked));
+        assert_eq!(digest(&documents::open::<2>(&state).unwrap()), released_digest(&unpacked));
         assert_eq!(names(&state), ["LOCK", "d-engine.gen-1", "d-engine.lock"]);
     }
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir(dir.path().join("incoming")).unwrap();
-    assert_eq!(Documents::open(dir.path()).unwrap().view().count(), 0, "after a crash in the first start");
+    assert_eq!(
+        documents::open::<2>(dir.path()).unwrap().view().unwrap().count(),
+        0,
+        "after a crash in the first start"
+    );
 }
 
 #[test]
 fn a_directory_of_fee3edb_that_is_in_use_or_damaged_is_left_alone() {
-    let unpacked = unpack();
+    let unpacked = unpack("fee3edb");
     let state = unpacked.path().join("node/state");
     let lock = FileLock::of_directory(&state).unwrap();
-    assert!(matches!(Documents::open(&state), Err(Error::Locked { .. })));
+    assert!(matches!(documents::open::<2>(&state), Err(Error::Locked { .. })));
     drop(lock);
     fs::create_dir(state.join("2")).unwrap();
-    assert!(matches!(Documents::open(&state), Err(Error::Corrupt { .. })));
+    assert!(matches!(documents::open::<2>(&state), Err(Error::Corrupt { .. })));
     assert_eq!(names(&state), ["1", "2", "LOCK"]);
 }
 
 #[test]
 fn a_database_that_fee3edb_has_created_after_the_migration_replaces_nothing() {
-    let unpacked = unpack();
+    let unpacked = unpack("fee3edb");
     let state = unpacked.path().join("node/state");
     let empty = unpacked.path().join("empty");
     for dir in [&state, &empty] {
-        Documents::open(dir).unwrap();
+        documents::open::<2>(dir).unwrap();
     }
     copy_dir(&empty.join("d-engine.gen-1"), &state.join("1")).unwrap();
-    let refusal = Documents::open(&state).err().unwrap().to_string();
+    let refusal = documents::open::<2>(&state).err().unwrap().to_string();
     assert!(refusal.contains("1 (at entry 0)") && refusal.contains("d-engine.gen-1 (at entry 3"), "{refusal}");
     fs::rename(state.join("1"), empty.join("aside")).unwrap();
-    assert_eq!(digest(&Documents::open(&state).unwrap()), released_digest(&unpacked));
+    assert_eq!(digest(&documents::open::<2>(&state).unwrap()), released_digest(&unpacked));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_directory_of_fee3edb_keeps_its_documents_and_recognises_retries() {
-    let unpacked = unpack();
+async fn each_directory_keeps_its_documents_and_recognises_retries() {
+    for release in RELEASES {
+        println!("{release}");
+        let unpacked = unpack(release);
+        let dir = unpacked.path().join("node");
+        let node = start(&dir).await;
+        assert_eq!(delete(&node, 41, "d01").await, "deleted");
+        assert_eq!(delete(&node, 40, "d40").await, "superseded");
+        assert_has(&node, 2, 40).await;
+        assert_eq!(delete(&node, 42, "d02").await, "deleted");
+        node.snapshot().await.unwrap();
+        node.shutdown().await.unwrap();
+        drop(node);
+
+        let node = start(&dir).await;
+        assert_has(&node, 3, 40).await;
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_archive_is_restored() {
+    for release in RELEASES {
+        println!("{release}");
+        let unpacked = unpack(release);
+        let dir = unpacked.path().join("restored");
+        let archive = Archive::open(unpacked.path().join("documents.archive")).unwrap();
+        let open = |dir: &Path| builder(dir).into_stores();
+        restore(archive, &dir, Restore::new(1, [(1, "127.0.0.1:1")]), open).await.unwrap();
+        let node = start(&dir).await;
+        assert_eq!(delete(&node, 30, "d30").await, "created");
+        assert_has(&node, 1, 30).await;
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_directory_of_7c710aa_needs_version_2_and_recognises_a_retried_renaming() {
+    let unpacked = unpack("7c710aa");
     let dir = unpacked.path().join("node");
+    let old = Node::builder(NodeConfig::for_dir(&dir)).open_state_machine(documents::open::<1>);
+    let refusal = old.start().await.err().unwrap().to_string();
+    assert!(refusal.contains("version 2"), "{refusal}");
+
     let node = start(&dir).await;
-    assert_eq!(delete(&node, 41, "d01").await, "deleted");
-    assert_eq!(delete(&node, 40, "d40").await, "superseded");
+    let retry = Header { client: "mover".into(), sequence: 2, id: "moved".into() }.rename("d30");
+    assert_eq!(node.propose(retry).await.unwrap().response, "renamed");
     assert_has(&node, 2, 40).await;
-    assert_eq!(delete(&node, 42, "d02").await, "deleted");
-    node.snapshot().await.unwrap();
-    node.shutdown().await.unwrap();
-    drop(node);
-
-    let node = start(&dir).await;
-    assert_has(&node, 3, 40).await;
-    node.shutdown().await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_archive_of_fee3edb_is_restored() {
-    let unpacked = unpack();
-    let dir = unpacked.path().join("restored");
-    let archive = Archive::open(unpacked.path().join("documents.archive")).unwrap();
-    let open = |dir: &Path| builder(dir).into_stores();
-    restore(archive, &dir, Restore::new(1, [(1, "127.0.0.1:1")]), open).await.unwrap();
-    let node = start(&dir).await;
-    assert_eq!(delete(&node, 30, "d30").await, "created");
-    assert_has(&node, 1, 30).await;
     node.shutdown().await.unwrap();
 }

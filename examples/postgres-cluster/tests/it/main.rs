@@ -4,6 +4,8 @@
 
 mod cleanup;
 mod cluster;
+#[path = "../../../../tests/data/unpack.rs"]
+mod data;
 mod laws;
 mod released;
 mod store;
