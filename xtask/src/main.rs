@@ -128,7 +128,7 @@ enum Task {
     /// Runs nodes as processes under random faults and checks every response, as in `chaos --minutes 30 --nodes 5`
     Chaos(Forwarded),
     #[command(disable_help_flag = true)]
-    /// Upgrades a cluster of each released version node by node to the debug build of the binary, under load, and checks every response
+    /// Upgrades a cluster of the last release node by node to the debug build of the binary and back, under load, and checks every response
     Upgrade(Forwarded),
     /// Compares the public API of the libraries with that of the last release, using cargo-semver-checks
     Semver {

@@ -46,7 +46,7 @@ pub(crate) fn check(only: &[String]) -> Result<(), Failed> {
 
     // Both sides share one target directory, for the sake of their dependencies. Each is written just before it is built, so that
     // cargo sees fresh files and does not reuse the other side's crates if the versions are equal.
-    let (place, [.., (commit, _)]) = (target()?.join("semver"), RELEASED);
+    let (place, commit) = (target()?.join("semver"), RELEASED);
     let (released, current) = (place.join("released"), place.join("current"));
     export(commit, &released)?;
     document(&released, &libraries, &place)?;

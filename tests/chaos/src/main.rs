@@ -161,13 +161,10 @@ struct Arguments {
     /// succeeds only if the checks notice
     #[arg(long)]
     sabotage: bool,
-    /// The binary of a released version: begins with it, and upgrades node by node. With --minutes, random faults are injected for that
-    /// long before the last node is upgraded
+    /// The binary of a released version: begins with it, upgrades node by node, and goes back. With --minutes, random faults are
+    /// injected for that long before the last node is upgraded
     #[arg(long, value_name = "PROGRAM", conflicts_with_all = ["sabotage", "only", "faults", "operations"])]
     upgrade_from: Option<PathBuf>,
-    /// The feature level of that released version
-    #[arg(long, value_name = "LEVEL", default_value_t = 1, requires = "upgrade_from")]
-    released_level: u32,
     #[command(flatten)]
     accidents: accidents::Options,
     #[command(flatten)]
@@ -367,8 +364,8 @@ async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Re
         // So must timers, events, sessions and the active version.
         nodes.need_snapshots();
     }
-    // Most deployments use seeds, but the older releases lack them.
-    nodes.processes.use_seeds(arguments.upgrade_from.is_none() && !report.seed.is_multiple_of(5));
+    // Most deployments use seeds.
+    nodes.processes.use_seeds(!report.seed.is_multiple_of(5));
     nodes.engine = arguments.engine.first().cloned();
     nodes.memory_mib = arguments.memory_mib;
     if arguments.degraded {
@@ -383,8 +380,7 @@ async fn run(arguments: &Arguments, directory: &Path, report: &mut Report) -> Re
     let caller = nodes.caller();
     let mut cluster = Cluster::new(nodes, network)?;
     let released = arguments.upgrade_from.as_deref();
-    let upgrade =
-        released.map(|released| Upgrade::new(released.into(), arguments.released_level, program.clone(), &mut cluster));
+    let upgrade = released.map(|released| Upgrade::new(released.into(), program.clone(), &mut cluster));
     if let Some(released) = released.filter(|_| !arguments.app) {
         report.commands = versions::check(released, &program, directory).await?;
     }
@@ -457,8 +453,7 @@ async fn rounds<W: Workload>(
         recover(&mut cluster, &mut workload, report).await?;
         workload.check(&cluster, directory, report).await?;
         cluster.compare_digests().await?;
-        // A legacy node may report no digest.
-        if report.violations.is_empty() && !cluster.nodes.ids().into_iter().any(|id| cluster.nodes.is_legacy(id)) {
+        if report.violations.is_empty() {
             cluster.until_checked().await?;
         }
         cluster.nodes.check_logs()?;

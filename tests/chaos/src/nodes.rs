@@ -25,7 +25,7 @@ const SETTINGS: &[&str] = &[
     "storage.tail_bytes=262144",
 ];
 
-/// Settings for nodes of version 0.3.2 and later. Repairs are on, so that a needless one is noticed.
+/// Frequent checks. Repairs are on, so that a needless one is noticed.
 const UPKEEP: &[&str] = &[
     "repair.check_interval_ms=1000",
     "repair.scrub_interval_ms=2000",
@@ -53,10 +53,8 @@ pub(crate) struct Nodes {
     proxies: BTreeMap<Id, Proxies>,
     programs: BTreeMap<Id, PathBuf>,
     settings: Vec<&'static str>,
-    /// More settings, for the nodes that do not run the `legacy` program.
+    /// The settings of checks and repairs.
     pub(crate) upkeep: Vec<String>,
-    /// The program of a release below feature level 4.
-    pub(crate) legacy: Option<PathBuf>,
     /// The leader priority of each node, unless it is the default.
     pub(crate) priorities: BTreeMap<Id, u8>,
     pub(crate) logs: NodeLogs,
@@ -115,7 +113,6 @@ impl Nodes {
             programs,
             settings: SETTINGS.to_vec(),
             upkeep: UPKEEP.iter().map(|setting| (*setting).to_owned()).collect(),
-            legacy: None,
             priorities: BTreeMap::new(),
             logs: NodeLogs::default(),
             counts: Vec::new(),
@@ -158,10 +155,6 @@ impl Nodes {
 
     pub(crate) fn program(&self, id: Id) -> &Path {
         &self.programs[&id]
-    }
-
-    pub(crate) fn is_legacy(&self, id: Id) -> bool {
-        self.legacy.as_deref() == Some(self.program(id))
     }
 
     pub(crate) fn sets_checkpoints(&self) -> bool {
@@ -217,10 +210,8 @@ impl Nodes {
         }
         self.switches[&id].preload(&mut command, &self.processes.data(id));
         command.args(["--log", "info"]).args(self.settings.iter().flat_map(|setting| ["--set", setting]));
-        if !self.is_legacy(id) {
-            let priority = self.priorities.get(&id).map(|priority| format!("raft.leader_priority={priority}"));
-            command.args(self.upkeep.iter().chain(&priority).flat_map(|setting| ["--set", setting]));
-        }
+        let priority = self.priorities.get(&id).map(|priority| format!("raft.leader_priority={priority}"));
+        command.args(self.upkeep.iter().chain(&priority).flat_map(|setting| ["--set", setting]));
         if let Some(certificates) = &self.certificates {
             certificates.add_flags(&mut command);
         }
@@ -228,11 +219,9 @@ impl Nodes {
             command.args(["--etcd-listen", address]);
         }
         command.args(self.engine.iter().flat_map(|engine| engine_flags(engine)));
-        // While a legacy node is a member, every replica runs the commands.
-        command.envs(
-            self.bank_versions.get(&id).filter(|_| self.legacy.is_none()).map(|_| ("BANK_BUILD", id.to_string())),
-        );
-        command.envs(self.bank_versions.get(&id).map(|version| ("BANK_VERSION", version.to_string())));
+        if let Some(version) = self.bank_versions.get(&id) {
+            command.env("BANK_BUILD", id.to_string()).env("BANK_VERSION", version.to_string());
+        }
         self.processes.start(id, command)?;
         if let Some(pid) = self.processes.process(id).and_then(|process| process.pid()) {
             network.runs_as(id, pid);

@@ -1,13 +1,13 @@
-//! A rolling upgrade from a released version: node by node, then one node back, and forward again.
+//! A rolling upgrade from a released version: node by node, then back in the same way, and forward again.
 //!
-//! Each round changes one node under load. Then a node of each version leads once: an empty replica of the other version takes its
-//! state from it, and it is killed.
+//! Each round restarts nodes under load, one at a time. Then a node of each version leads once: an empty replica of the other version
+//! takes its state from it, and it is killed.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use d_engine_net::{AccessToken, ClientError, Operation};
+use d_engine_net::Operation;
 use tokio::time::sleep;
 
 use crate::faults::{Cluster, POLL_INTERVAL, RECOVERY_TIMEOUT, STOP_TIMEOUT};
@@ -17,13 +17,11 @@ use crate::report::Report;
 use crate::schedule::{Fault, Kind, Target};
 
 const PAUSE_MS: u64 = 400;
-/// How long revisions are kept, if both versions support history.
+/// How long revisions are kept.
 const HISTORY: Duration = Duration::from_secs(10);
 
 pub(crate) struct Upgrade {
     released: PathBuf,
-    /// The feature level of the released version.
-    level: u32,
     todays: PathBuf,
     /// The nodes that run today's version, in each round that is left.
     rounds: Vec<BTreeSet<Id>>,
@@ -31,18 +29,11 @@ pub(crate) struct Upgrade {
 
 impl Upgrade {
     /// At first every node runs the released version.
-    pub(crate) fn new(released: PathBuf, level: u32, todays: PathBuf, cluster: &mut Cluster) -> Self {
+    pub(crate) fn new(released: PathBuf, todays: PathBuf, cluster: &mut Cluster) -> Self {
         let ids = cluster.nodes.ids();
         ids.iter().for_each(|id| cluster.nodes.set_program(*id, &released));
-        let is_legacy = level < 4;
-        cluster.nodes.legacy = is_legacy.then(|| released.clone());
         cluster.nodes.need_snapshots();
-        let mut rounds = rounds(&ids);
-        // An application moves to feature level 4 as soon as every member has it, which rules out the downgrade.
-        if is_legacy && !cluster.nodes.bank_versions.is_empty() {
-            rounds.remove(ids.len() + 1);
-        }
-        Self { released, level, todays, rounds }
+        Self { released, todays, rounds: rounds(&ids) }
     }
 
     pub(crate) fn is_done(&self) -> bool {
@@ -71,23 +62,14 @@ impl Upgrade {
         }
         let (new, old): (Vec<Id>, Vec<Id>) = cluster.nodes.ids().into_iter().partition(|id| upgraded.contains(id));
         if !new.is_empty() && !old.is_empty() {
-            match self.level {
-                1 => cluster.refuses_new_commands().await?,
-                _ => cluster.keeps_history().await?,
-            }
+            cluster.keep_history().await?;
         }
         for (leaders, others) in [(&new, &old), (&old, &new)] {
             let Some(leader) = leaders.first() else { continue };
             let replica = others.last().or(leaders.last()).unwrap_or(leader);
             cluster.lead(*leader).await?;
-            if upgraded.contains(leader) {
-                cluster.take_local_snapshot(*leader, report).await?;
-            }
+            cluster.take_local_snapshot(*leader, report).await?;
             for (kind, node) in [(Kind::Replace, replica), (Kind::Kill, leader)] {
-                // The first node is downgraded later, which requires a directory that the released version has created.
-                if kind == Kind::Replace && upgraded.contains(node) && cluster.nodes.ids().first() == Some(node) {
-                    continue;
-                }
                 let fault = Fault { kind, target: Target::Node(*node), lasts_ms: PAUSE_MS, rest_ms: PAUSE_MS };
                 let done = cluster.inject(&fault).await.map_err(|why| format!("{fault}: {why}"))?;
                 report.count_fault(kind.name(), done);
@@ -97,10 +79,11 @@ impl Upgrade {
     }
 }
 
-/// One node more in each round, then one less, then all.
+/// One node more in each round, then one less in each round, then all.
 fn rounds(ids: &[Id]) -> Vec<BTreeSet<Id>> {
-    let counts = (0..=ids.len()).map(|count| &ids[..count]);
-    counts.chain([&ids[1..], ids]).map(|upgraded| upgraded.iter().copied().collect()).collect()
+    let forward = (0..=ids.len()).map(|count| &ids[..count]);
+    let back = (1..=ids.len()).map(|count| &ids[count..]);
+    forward.chain(back).chain([ids]).map(|upgraded| upgraded.iter().copied().collect()).collect()
 }
 
 impl Cluster {
@@ -127,19 +110,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// A command that the released version cannot read would stop its nodes.
-    async fn refuses_new_commands(&self) -> Result<(), String> {
-        let admin = AccessToken::generate("admin").map_err(|error| error.to_string())?;
-        match self.client.access_on(&admin).await {
-            Err(ClientError::Rejected { .. }) => Ok(()),
-            other => Err(format!("access control, which the released version lacks, was not refused: {other:?}")),
-        }
-    }
-
-    /// Versions that share feature level 2 accept its commands, and pass the history to each other in snapshots.
-    async fn keeps_history(&self) -> Result<(), String> {
+    /// Turns history on, so that the versions pass it to each other in snapshots.
+    async fn keep_history(&self) -> Result<(), String> {
         let kept = self.client.keep_history(Some(HISTORY)).await;
-        kept.map(drop).map_err(|error| format!("history, which both versions support, was refused: {error}"))
+        kept.map(drop).map_err(|error| format!("history cannot be turned on: {error}"))
     }
 
     /// Transfers leadership to a node until it leads.
@@ -163,8 +137,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_are_upgraded_one_by_one_and_one_of_them_goes_back() {
+    fn nodes_are_upgraded_one_by_one_and_all_of_them_go_back() {
         let rounds: Vec<Vec<Id>> = rounds(&[1, 2, 3]).into_iter().map(|round| round.into_iter().collect()).collect();
-        assert_eq!(rounds, [vec![], vec![1], vec![1, 2], vec![1, 2, 3], vec![2, 3], vec![1, 2, 3]]);
+        assert_eq!(rounds, [vec![], vec![1], vec![1, 2], vec![1, 2, 3], vec![2, 3], vec![3], vec![], vec![1, 2, 3]]);
     }
 }

@@ -304,7 +304,7 @@ pub(super) const STEPS: &[Step] = &[
         "garbage, floods and slow requests hardly affect a well-behaved client",
         Xtask("bad-traffic --json --seconds 3"),
     ),
-    built(Soak, "upgrade", "rolling upgrade under load from each released version", Xtask("upgrade --json"))
+    built(Soak, "upgrade", "rolling upgrade under load from the last release, and back", Xtask("upgrade --json"))
         .with(HISTORY),
     step(Soak, "semver", "cargo-semver-checks finds no break of the last release's API", Xtask("semver")).with(SEMVER),
     step(Soak, "fuzz", "libFuzzer runs every fuzz target for 8 seconds", Xtask("fuzz --seconds 8 --seed {1+1r}"))

@@ -151,9 +151,7 @@ impl Workload for Application {
 
     async fn check(&mut self, cluster: &Cluster, directory: &Path, report: &mut Report) -> Result<(), String> {
         let audit = self.final_audit().await?;
-        if !cluster.nodes.ids().into_iter().any(|id| cluster.nodes.is_legacy(id)) {
-            until_on_leader(cluster).await?;
-        }
+        until_on_leader(cluster).await?;
         let observed = std::mem::take(&mut *self.shared.observed());
         observed.count_in(report);
         report.violations.extend(self.ledger.check(&observed, &audit));
@@ -170,7 +168,7 @@ async fn until_on_leader(cluster: &Cluster) -> Result<(), String> {
     let (started, mut observer) = (Instant::now(), cluster.client.observe());
     while !observer.look(CALL_TIMEOUT).await.app().is_some_and(|app| app.is_on_leader) {
         if started.elapsed() > RECOVERY_TIMEOUT {
-            return Err("every member has feature level 4, but the bank does not run on the leader".to_owned());
+            return Err("the bank does not run on the leader".to_owned());
         }
         sleep(POLL_INTERVAL).await;
     }
