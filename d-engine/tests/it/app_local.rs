@@ -89,6 +89,14 @@ fn timers_fire_at_their_deadline_on_the_fake_clock() {
 }
 
 #[test]
+fn a_command_sees_the_caller_that_the_test_names() {
+    let mut tags = Local::<Tags<1>>::new();
+    tags.call(vec![key(1, "a", 1), key(1, "a", 2)]).unwrap();
+    tags.call_as(Caller::Timer, vec![key(1, "a", 1)]).unwrap();
+    assert_eq!(tags.query((1, None, None)).0, [2]);
+}
+
+#[test]
 fn an_upgrade_runs_the_migration_of_each_version_in_between() {
     let mut tags = Local::<Tags<1>>::new();
     tags.call((0..2500).map(|id| key(1, "a", id)).collect()).unwrap();

@@ -1,27 +1,11 @@
 //! The typed calls of the key-value store: one body of code for a node in process and for a client.
-#![allow(clippy::unwrap_used, reason = "helpers of tests")]
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine::mem::{MemKvStore, MemStorageEngine};
-use d_engine::{
-    Client, ClientError, Delete, KeyValue, KvOpResult, KvStateMachine, Node, NodeBuilder, NodeConfig, Put, Range,
-    ReadMode, Reason, Relation, Txn, Watch, Watched,
-};
-use tokio::sync::watch;
+use d_engine::key_value::{Delete, KvOpResult, Put, Range, Reason, Relation, Txn, Watch, Watched};
+use d_engine::{ClientError, KeyValue, ReadMode};
 
-async fn node() -> (Node, watch::Sender<()>) {
-    let (stop, shutdown) = watch::channel(());
-    let node = NodeBuilder::new(NodeConfig::for_dir("unused").listen("127.0.0.1:0"), shutdown)
-        .storage_engine(Arc::new(MemStorageEngine::new()))
-        .state_machine(Arc::new(KvStateMachine::new(MemKvStore::new()).unwrap()))
-        .start()
-        .await
-        .unwrap();
-    node.wait_ready(Duration::from_secs(20)).await.unwrap();
-    (node, stop)
-}
+use crate::support::{WITHIN, alone_in_memory, client_of};
 
 async fn transactions_and_ranges(store: &KeyValue) {
     store.put("alice", "10").await.unwrap();
@@ -77,7 +61,7 @@ async fn watches(store: &KeyValue) {
     store.delete("w/a").await.unwrap();
     let mut seen = Vec::new();
     for _ in 0..2 {
-        let next = tokio::time::timeout(Duration::from_secs(20), watcher.next()).await.expect("in time").unwrap();
+        let next = tokio::time::timeout(WITHIN, watcher.next()).await.expect("in time").unwrap();
         let Watched::Changes { revision, changes, .. } = next else { panic!("{next:?}") };
         seen.push((revision, changes[0].key().clone()));
     }
@@ -106,32 +90,32 @@ async fn every_call(store: &KeyValue) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_carries_out_every_call() {
-    let (node, _stop) = node().await;
+    let node = alone_in_memory().await;
     every_call(&node).await;
     node.shutdown().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_carries_out_every_call() {
-    let (node, _stop) = node().await;
-    let client = Client::new([node.status().members[0].address.clone()]).unwrap();
+    let node = alone_in_memory().await;
+    let client = client_of(&node);
     every_call(&client).await;
     node.shutdown().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_ends_with_its_node() {
-    let (node, _stop) = node().await;
+    let node = alone_in_memory().await;
     let mut watcher = node.watch(Watch::all()).await.unwrap();
     let waiting = tokio::spawn(async move { watcher.next().await });
     node.shutdown().await.unwrap();
-    let ended = tokio::time::timeout(Duration::from_secs(20), waiting).await.expect("in time").unwrap();
+    let ended = tokio::time::timeout(WITHIN, waiting).await.expect("in time").unwrap();
     assert_eq!(ended, Err(ClientError::ShuttingDown));
 }
 
 #[tokio::test]
 async fn a_caller_whose_calls_are_all_answered_at_once_lets_other_tasks_run() {
-    let (node, _stop) = node().await;
+    let node = alone_in_memory().await;
     // Both on the only thread of this runtime.
     let other = tokio::spawn(async {});
     for _ in 0..300 {

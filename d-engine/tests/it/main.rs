@@ -34,6 +34,7 @@ mod fresh_snapshots;
 mod full_disks;
 mod history_layout;
 mod identity;
+mod key_value;
 mod large_commands;
 mod large_states;
 mod last_applied;
