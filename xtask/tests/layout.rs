@@ -367,6 +367,8 @@ fn the_documents_name_files_that_exist() {
         "docs/operations.md",
         "docs/performance.md",
         "tests/README.md",
+        "tests/data/README.md",
+        "tests/guides/surface/README.md",
     ] {
         let text = read(document);
         let here = root().join(document).parent().unwrap().to_path_buf();

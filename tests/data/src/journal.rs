@@ -1,20 +1,22 @@
-//! A custom state machine that concatenates its commands. It saves its state only in `flush`, and its snapshot is one file.
+//! The state machine that wrote `releases/8fc0e7f/custom-machine.tar.zst`.
+//!
+//! It concatenates its commands. It saves its state only in `flush`, and its snapshot is one file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use d_engine_core::{
+use d_engine::state_machine::{
     ApplyResult, Bytes, Entry, Error, LogId, Result, SnapshotChecksum, SnapshotMetadata, StateMachine, async_trait,
 };
 
-pub(crate) struct Journal {
+pub struct Journal {
     file: PathBuf,
     state: Mutex<(Vec<u8>, LogId)>,
 }
 
 impl Journal {
-    pub(crate) fn open(dir: &Path) -> Self {
+    pub fn open(dir: &Path) -> Self {
         let file = dir.join("state/journal");
         let saved = fs::read(&file).map(|bytes| serde_json::from_slice(&bytes).unwrap());
         let (text, index, term) = saved.unwrap_or_default();

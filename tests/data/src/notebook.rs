@@ -1,29 +1,31 @@
-//! A custom state machine that concatenates its commands. Its snapshot is a directory with a hard link to its saved state.
+//! The state machine that wrote `releases/fee3edb/custom-machine.tar.zst`.
+//!
+//! It concatenates its commands. Its snapshot is a directory with a hard link to its saved state.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use d_engine_core::{
+use d_engine::state_machine::{
     ApplyResult, Bytes, Entry, Error, LogId, Result, SnapshotChecksum, SnapshotMetadata, StateMachine, async_trait,
 };
 
 /// What the node keeps when it takes a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Keeps {
+pub enum Keeps {
     Directory,
     Position,
     Checkpoint,
 }
 
-pub(crate) struct Notebook {
+pub struct Notebook {
     file: PathBuf,
     keeps: Keeps,
     state: Mutex<(Vec<u8>, LogId)>,
 }
 
 impl Notebook {
-    pub(crate) fn open(dir: &Path, keeps: Keeps) -> Result<Self> {
+    pub fn open(dir: &Path, keeps: Keeps) -> Result<Self> {
         fs::create_dir_all(dir)?;
         let file = dir.join("notebook");
         let state = if file.exists() { decode(&fs::read(&file)?) } else { Default::default() };

@@ -1,16 +1,17 @@
-//! The typed application that wrote `data/d2a2840/application.tar.zst`.
+//! The typed application that wrote `releases/d2a2840/application.tar.zst`.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use d_engine::app::{App, Caller, Context, Progress, Table, View};
-use d_engine::{BootClock, Clock, Node, NodeBuilder, NodeConfig};
+use d_engine::cluster::{BootClock, Clock};
+use d_engine::{Node, NodeBuilder, NodeConfig};
 use serde::{Deserialize, Serialize};
 
-pub(crate) const HOUR: Duration = Duration::from_secs(3600);
+pub const HOUR: Duration = Duration::from_secs(3600);
 
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Command {
+pub enum Command {
     /// Adds an order, which expires after `hours`.
     Place {
         euros: u64,
@@ -29,7 +30,7 @@ const EUROS: Table<u64, u64> = Table::new("euros");
 const CENTS: Table<u64, u64> = Table::new("cents");
 
 /// With `STALLS`, the migration fails after its first step.
-pub(crate) struct Orders<const VERSION: u32, const STALLS: bool = false>;
+pub struct Orders<const VERSION: u32, const STALLS: bool = false>;
 
 impl<const VERSION: u32, const STALLS: bool> App for Orders<VERSION, STALLS> {
     const NAME: &str = "orders";
@@ -82,12 +83,12 @@ impl<const VERSION: u32, const STALLS: bool> App for Orders<VERSION, STALLS> {
     }
 }
 
-pub(crate) fn place(euros: u64, hours: u32) -> Command {
+pub fn place(euros: u64, hours: u32) -> Command {
     Command::Place { euros, hours }
 }
 
 /// A node whose wall clock stands still, `elapsed` after the data was written. Idempotency keys would otherwise expire in a day.
-pub(crate) fn node_at<A: App>(mut config: NodeConfig, elapsed: Duration) -> NodeBuilder {
+pub fn node_at<A: App>(mut config: NodeConfig, elapsed: Duration) -> NodeBuilder {
     config.limits.app_command_timeout_ms = 60_000;
     let wall = SystemTime::UNIX_EPOCH + Duration::from_secs(1_798_000_000) + elapsed;
     Node::builder(config).clock(Arc::new(Stopped(wall))).app::<A>()

@@ -1,4 +1,4 @@
-//! The typed application that wrote `data/5f5ef2b/application.tar.zst`.
+//! The typed application that wrote `releases/5f5ef2b/application.tar.zst`.
 
 use std::time::Duration;
 
@@ -6,21 +6,21 @@ use d_engine::app::{App, Context, Table, View};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Command {
+pub enum Command {
     Set { user: String, id: u32, text: String, after: Duration },
     Cancel { user: String, id: u32 },
     Ring { user: String, id: u32 },
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Event {
+pub enum Event {
     Set(String),
     Cancelled(String),
     Rang(String),
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct NotFound;
+pub struct NotFound;
 
 #[derive(Serialize, Deserialize)]
 struct Reminder {
@@ -30,7 +30,7 @@ struct Reminder {
 
 const PENDING: Table<(String, u32), Reminder> = Table::new("pending");
 
-pub(crate) struct Reminders;
+pub struct Reminders;
 
 impl App for Reminders {
     const NAME: &str = "reminders";
@@ -75,10 +75,10 @@ fn finish(cx: &mut Context<'_, Reminders>, key: (String, u32), event: fn(String)
     Ok(())
 }
 
-pub(crate) fn set(id: u32, text: &str, after_s: u64) -> Command {
+pub fn set(id: u32, text: &str, after_s: u64) -> Command {
     Command::Set { user: "ann".into(), id, text: text.into(), after: Duration::from_secs(after_s) }
 }
 
-pub(crate) fn cancel(id: u32) -> Command {
+pub fn cancel(id: u32) -> Command {
     Command::Cancel { user: "ann".into(), id }
 }

@@ -1,10 +1,10 @@
-//! The store and the pairs of `data/d2a2840/split-pairs.tar.zst`.
+//! The store and the pairs of `releases/d2a2840/split-pairs.tar.zst`.
 
 use d_engine::file::FileKvStore;
 use d_engine::storage::{Bytes, Direction, KeyRange, KvStore, Result, StoreLimits, WriteBatch};
 
 /// A file store that declares the lowest limits.
-pub(crate) struct Small(pub(crate) FileKvStore);
+pub struct Small(pub FileKvStore);
 
 impl KvStore for Small {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
@@ -33,12 +33,12 @@ impl KvStore for Small {
 }
 
 /// Keys that fit, interleaved with keys that are split and share their first segments, in ascending order.
-pub(crate) fn keys() -> [String; 6] {
+pub fn keys() -> [String; 6] {
     let long = |len| "k".repeat(len);
     [long(1), long(600), long(2000) + "a", long(2000) + "b", long(60_000), "kz".into()]
 }
 
 /// A value above 4 MiB, whose parts all differ.
-pub(crate) fn large_value() -> Vec<u8> {
+pub fn large_value() -> Vec<u8> {
     Vec::from_iter(0..251).repeat(16_800)
 }

@@ -1,10 +1,24 @@
 //! Every message, field, enum value and method in `proto/` and `d-engine-etcd/proto/`.
 
-use std::path::{Path, PathBuf};
+use prost::Message as _;
+use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorProto, FileDescriptorSet};
 
-use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorProto};
+use crate::list::{Lines, assert_still_there};
 
-use crate::support::{Lines, assert_still_there};
+/// `cargo xtask codegen --check` compares these with the `.proto` files.
+const DESCRIPTORS: [&[u8]; 2] = [
+    include_bytes!("../../../d-engine-net/src/wire/generated/descriptors.bin"),
+    include_bytes!("../../../d-engine-etcd/src/proto/descriptors.bin"),
+];
+
+#[test]
+fn every_message_field_value_and_method_is_still_there() {
+    let mut today = Lines::new();
+    for descriptors in DESCRIPTORS {
+        FileDescriptorSet::decode(descriptors).unwrap().file.iter().for_each(|file| lines(file, &mut today));
+    }
+    assert_still_there(include_str!("protocol.txt"), &today);
+}
 
 /// One line for each message, field, enum value and method.
 fn lines(file: &FileDescriptorProto, found: &mut Lines) {
@@ -44,27 +58,4 @@ fn of_message(prefix: &str, message: &DescriptorProto, found: &mut Lines) {
 fn of_enum(prefix: &str, values: &EnumDescriptorProto, found: &mut Lines) {
     let line = |name: &str, number: i32| format!("{prefix}{}.{name} = {number}", values.name());
     found.extend(values.value.iter().map(|value| line(value.name(), value.number())));
-}
-
-fn files_below(dir: &Path) -> Vec<PathBuf> {
-    let paths = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let files = paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] });
-    files.filter(|path| path.extension().is_some_and(|extension| extension == "proto")).collect()
-}
-
-fn today(dir: &str) -> Lines {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().parent().unwrap().join(dir);
-    let mut found = Lines::new();
-    protox::compile(files_below(&dir), [&dir]).unwrap().file.iter().for_each(|file| lines(file, &mut found));
-    found
-}
-
-#[test]
-fn the_native_protocol_is_still_there() {
-    assert_still_there("protocol.txt", include_str!("protocol.txt"), &today("proto"));
-}
-
-#[test]
-fn the_etcd_protocol_is_still_there() {
-    assert_still_there("protocol_etcd.txt", include_str!("protocol_etcd.txt"), &today("d-engine-etcd/proto"));
 }

@@ -1,86 +1,78 @@
-//! Runs the binary, sends HTTP requests, and compares lists.
+//! Starts node processes, and sends HTTP requests to them.
 
-use std::collections::BTreeSet;
 use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Child, Command, Stdio};
 
-use serde_json::Value;
+use d_engine_data::binary::{d_engine, stdout};
+use d_engine_data::{WITHIN, eventually};
+use tempfile::TempDir;
 
-/// The deadline for anything that a test waits for.
-pub(crate) const WITHIN: Duration = Duration::from_secs(60);
+/// The flags with which a node accepts connections with and without TLS, after `certs dev certs`.
+pub(crate) const OPTIONAL_TLS: &str =
+    "--tls-mode optional --tls-cert certs/localhost.pem --tls-key certs/localhost.key --tls-ca certs/nodes-ca.pem";
 
-pub(crate) type Lines = BTreeSet<String>;
-
-/// The released lines that are missing today.
-pub(crate) fn missing<'a>(released: &'a str, today: &Lines) -> Vec<&'a str> {
-    released.lines().filter(|line| !today.contains(*line)).collect()
+/// A node that reports every optional part of its status, except the backup and the application.
+///
+/// It has a certificate, a quota and every port. It has been repaired and checked, and scrubs continuously.
+pub(crate) struct Equipped {
+    pub(crate) server: Server,
+    pub(crate) http: String,
+    pub(crate) etcd: String,
+    pub(crate) etcd_metrics: String,
+    pub(crate) dir: TempDir,
 }
 
-/// Fails if a released line is missing today. `--nocapture` shows today's list, from which the next release can start.
-pub(crate) fn assert_still_there(list: &str, released: &str, today: &Lines) {
-    println!("{}", today.iter().fold(String::new(), |text, line| format!("{text}\n{list}: {line}")));
-    let gone = missing(released, today);
-    assert!(gone.is_empty(), "listed in {list}, but removed or changed:\n{}", gone.join("\n"));
-}
+impl Equipped {
+    pub(crate) fn start() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let [address, http, etcd, etcd_metrics] = free_addresses();
+        let first = Server::start(dir.path(), 1, &address, "");
+        stdout(&mut client(dir.path(), &address, "put k v"));
+        drop(first);
+        std::fs::write(dir.path().join("n1/ENGINE"), "fil\0\n").unwrap();
 
-/// Polls until `done` returns true or the deadline passes, and returns the last result.
-pub(crate) fn eventually(mut done: impl FnMut() -> bool) -> bool {
-    let deadline = Instant::now() + WITHIN;
-    while !done() {
-        if Instant::now() > deadline {
-            return false;
-        }
-        std::thread::sleep(Duration::from_millis(50));
+        stdout(&mut d_engine(dir.path(), "certs dev certs"));
+        let flags = format!(
+            "{OPTIONAL_TLS} --set http.listen={http} --etcd-listen {etcd} --etcd-metrics-listen {etcd_metrics} \
+             --set repair.automatic=true --set repair.scrub_interval_ms=1000 --set limits.max_data_bytes=1GiB"
+        );
+        let server = Server::start(dir.path(), 1, &address, &flags);
+        [&address, &http, &etcd, &etcd_metrics].into_iter().for_each(|address| wait_ready(address));
+        stdout(&mut client(dir.path(), &address, "verify"));
+        Self { server, http, etcd, etcd_metrics, dir }
     }
-    true
-}
 
-/// Adds the path of every field, with `[]` for the items of an array.
-pub(crate) fn fields(prefix: &str, value: &Value, found: &mut Lines) {
-    match value {
-        Value::Object(object) => {
-            for (name, value) in object {
-                let dot = if prefix.ends_with(' ') { "" } else { "." };
-                let path = format!("{prefix}{dot}{name}");
-                fields(&path, value, found);
-                found.insert(path);
-            }
+    /// The address of a port, by its name in the lists.
+    pub(crate) fn port(&self, name: &str) -> &str {
+        match name {
+            "node" => &self.server.address,
+            "http" => &self.http,
+            "etcd" => &self.etcd,
+            "etcd-metrics" => &self.etcd_metrics,
+            _ => panic!("unknown port: {name}"),
         }
-        Value::Array(items) => items.iter().for_each(|item| fields(&format!("{prefix}[]"), item, found)),
-        _ => {}
     }
 }
 
-/// The binary with space-separated arguments, to be run in `dir` without any setting from the caller's environment.
-pub(crate) fn d_engine(dir: &Path, arguments: &str) -> Command {
-    // Cargo puts the binary two directories above the tests.
-    let program = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("d-engine");
-    assert!(program.exists(), "{} does not exist; run `cargo build -p d-engine-cli` first", program.display());
-    let mut command = Command::new(program);
-    command.args(arguments.split_whitespace()).current_dir(dir).stdin(Stdio::null());
-    command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
-    command
+/// Starts a node in `dir` that uploads its backup to `dir/uploaded`. The binary must have the feature `backup`.
+pub(crate) fn uploading(dir: &Path) -> Server {
+    let [address] = free_addresses();
+    let flags = format!("--set backup.url=file://{}/uploaded --set backup.interval_s=1", dir.display());
+    let server = Server::start(dir, 1, &address, &flags);
+    wait_ready(&address);
+    server
 }
 
-/// The standard output of a command that must succeed.
-pub(crate) fn stdout(command: &mut Command) -> String {
-    let Output { status, stdout, stderr } = command.output().unwrap();
-    assert!(status.success(), "{command:?} failed ({status}): {}", String::from_utf8_lossy(&stderr));
-    String::from_utf8(stdout).unwrap()
+/// A command for the node at `address`.
+pub(crate) fn client(dir: &Path, address: &str, arguments: &str) -> Command {
+    d_engine(dir, &format!("{arguments} --timeout 60 --endpoints {address}"))
 }
 
 pub(crate) fn free_addresses<const N: usize>() -> [String; N] {
     let ports = d_engine_harness::processes::free_ports(N).unwrap();
     std::array::from_fn(|place| format!("127.0.0.1:{}", ports[place]))
-}
-
-/// Creates certificates in `dir`, and returns the flags with which a node accepts connections with and without TLS.
-pub(crate) fn optional_tls(dir: &Path) -> &'static str {
-    stdout(&mut d_engine(dir, "certs dev certs"));
-    "--tls-mode optional --tls-cert certs/localhost.pem --tls-key certs/localhost.key --tls-ca certs/nodes-ca.pem"
 }
 
 /// A node process that is killed when dropped.

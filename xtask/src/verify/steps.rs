@@ -52,10 +52,10 @@ macro_rules! seed_of_round {
     };
 }
 
-/// Arguments of cargo that add the released programs that use continuous backup.
+/// Arguments of cargo that add the backups of the releases, and the surface of continuous backup.
 macro_rules! released_backup {
     () => {
-        " -p d-engine-released --features=d-engine-released/backup "
+        " -p d-engine-data -p d-engine-surface --features=d-engine-data/backup,d-engine-surface/backup "
     };
 }
 
@@ -125,8 +125,8 @@ pub(super) const STEPS: &[Step] = &[
     built(
         Everyday,
         "released",
-        "programs written against the released versions compile and pass",
-        Tests("--locked -p unify-features -p d-engine-released"),
+        "the data of every release opens, and no released flag, field, route or metric is missing",
+        Tests("--locked -p unify-features -p d-engine-data -p d-engine-surface"),
     ),
     step(
         Everyday,
@@ -412,15 +412,9 @@ pub(super) const STEPS: &[Step] = &[
         Tests(concat!(
             tools!(),
             "--config=profile.dev.package.libsqlite3-sys.opt-level=2 --config=profile.dev.package.rusqlite.opt-level=2 \
-             -p custom-storage-engine -p sqlite-cluster --tests",
+             -p custom-storage-engine -p sqlite-cluster -p d-engine-data --tests",
             timed!()
         )),
-    ),
-    step(
-        Timed,
-        "timed-released",
-        "the same in the programs of the released versions",
-        Tests(concat!("--locked -p unify-features -p d-engine-released --tests", timed!())),
     ),
     built(
         Timed,
@@ -456,12 +450,8 @@ pub(super) const STEPS: &[Step] = &[
     step(
         Backup,
         "backup-binary",
-        "the binary with continuous backup; the programs and backups of the released versions",
-        Tests(concat!(
-            backup!(),
-            released_backup!(),
-            "--test=backup --test=v0_3_1_backup --test=v0_3_2_backup --test=v0_3_3_backup --test=v0_3_4_backup --test=v0_3_5_backup"
-        )),
+        "the binary with continuous backup; the backups of the releases",
+        Tests(concat!(backup!(), released_backup!(), "--test=backup --test=data --test=surface")),
     ),
     step(
         Backup,

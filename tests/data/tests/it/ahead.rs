@@ -2,13 +2,12 @@
 
 use std::path::Path;
 
-use d_engine::archive::Archive;
-use d_engine::cluster::FailureKind;
-use d_engine::recovery::{Restore, restore};
-use d_engine::{LocalRouter, Node, NodeConfig};
+use d_engine::cluster::{FailureKind, LocalRouter};
+use d_engine::{Node, NodeConfig};
+use d_engine_data::binary::{d_engine, stdout};
+use d_engine_data::{WITHIN, eventually, start, unpack};
 
-use crate::data::{config, start, unpack};
-use crate::support::{WITHIN, d_engine, eventually, stdout};
+use crate::support::{key_value, restore_alone};
 
 async fn start_member(id: u64, dir: &Path, router: &LocalRouter) -> Node {
     let address = |id| format!("in-process:{id}");
@@ -24,18 +23,16 @@ async fn start_member(id: u64, dir: &Path, router: &LocalRouter) -> Node {
 async fn assert_keeps_its_write(root: &Path, name: &str) {
     assert!(root.join(name).join("AHEAD").exists());
     stdout(&mut d_engine(root, &format!("snapshot save --dir {name} ahead.archive")));
-    let archive = Archive::open(root.join("ahead.archive")).unwrap();
     let dir = root.join("restored");
-    let open = |dir: &Path| Node::builder(config(dir)).into_stores();
-    restore(archive, &dir, Restore::new(1, [(1, "127.0.0.1:1")]), open).await.unwrap();
-    let node = start(Node::builder(config(&dir))).await;
+    restore_alone(&root.join("ahead.archive"), &dir, key_value).await;
+    let node = start(key_value(&dir)).await;
     assert_eq!(node.get("colour").await.unwrap().value.unwrap(), "red");
     node.shutdown().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_the_release_marked_as_ahead_stays_stopped_and_keeps_its_data() {
-    let unpacked = unpack("ahead");
+    let unpacked = unpack("fee3edb", "ahead");
     let node = start_member(3, &unpacked.path().join("n3-marked"), &LocalRouter::new()).await;
     assert_eq!(node.report().failure_kind.map(FailureKind::name), Some("ahead"));
     assert!(!node.needs_repair());
@@ -46,7 +43,7 @@ async fn a_member_that_the_release_marked_as_ahead_stays_stopped_and_keeps_its_d
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_lineage_that_the_release_recorded_reveals_a_member_that_is_ahead() {
-    let unpacked = unpack("ahead");
+    let unpacked = unpack("fee3edb", "ahead");
     let root = unpacked.path();
     let router = LocalRouter::new();
     let majority = [start_member(1, &root.join("n1"), &router).await, start_member(2, &root.join("n2"), &router).await];

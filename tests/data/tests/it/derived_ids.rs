@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, OnceLock};
 
+use d_engine::Node;
+use d_engine::cluster::LocalRouter;
 use d_engine::network::{Dialer, Network, Remote, Stream, async_trait};
-use d_engine::{LocalRouter, Node};
+use d_engine_data::{config, start, unpack};
 use futures_util::future::join_all;
 
-use crate::data::{assert_is_whole, config, start, unpack};
+use crate::support::assert_is_whole;
 
 const SEEDS: [&str; 3] = ["a:1", "b:1", "c:1"];
 /// Each member's host, and the ID that the release derived from its address.
@@ -29,7 +31,7 @@ impl Dialer for Pipes {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_released_cluster_keeps_its_ids_and_its_state() {
-    let (dir, pipes) = (unpack("derived-ids"), Pipes::default());
+    let (dir, pipes) = (unpack("d2a2840", "derived-ids"), Pipes::default());
     let networks =
         pipes.0.get_or_init(|| MEMBERS.map(|(host, _)| (format!("{host}:1"), Network::new(pipes.clone()))).into());
     for _ in 0..2 {

@@ -1,32 +1,21 @@
-//! A typed application that runs on the leader: `Local`, and the directory that the release wrote.
+//! The directory of a typed application that runs on the leader.
 //!
 //! In that directory, orders 1 and 2 are in the snapshot, and orders 3 and 4 in the log. Order N costs N euros and has the idempotency
 //! key `order N`. Orders 1 and 3 expire after N hours, and the others after 1,000. Only order 1 has been migrated.
 
 use std::time::Duration;
 
-use d_engine::app::{Caller, Handle, Local};
+use d_engine::app::Handle;
 use d_engine::command::AppEdit;
 use d_engine::key_value::Range;
+use d_engine_data::binary::{d_engine, json};
+use d_engine_data::orders::{HOUR, Orders, node_at, place};
+use d_engine_data::{WITHIN, config, start, unpack};
 use tokio::time::{sleep, timeout};
-
-use crate::data::{config, start, unpack};
-use crate::orders::{Command, HOUR, Orders, node_at, place};
-use crate::support::WITHIN;
-
-#[test]
-fn an_application_runs_and_migrates_without_a_node() {
-    let mut local = Local::<Orders<1>>::new();
-    assert_eq!([1, 2, 3].map(|n| local.call(place(n.into(), n))), [Ok(1), Ok(2), Ok(3)]);
-    assert_eq!(local.call_as(Caller::User("ann".into()), Command::Expire(1)), Err("only for timers".into()));
-    local.advance(HOUR);
-    assert_eq!(local.events(), ["placed 1", "placed 2", "placed 3", "expired 1"]);
-    assert_eq!(local.upgrade::<Orders<2>>().query(Some(2)), [(3, 300)]);
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_released_directory_opens_in_the_middle_of_its_migration() {
-    let dir = unpack("application");
+    let dir = unpack("d2a2840", "application");
     let node = start(node_at::<Orders<2, true>>(config(&dir.path().join("node")), Duration::ZERO)).await;
     // Each failed step of the migration changes the digest, so this compares the records.
     let records = node.range(Range::all()).await.unwrap().records;
@@ -43,7 +32,7 @@ async fn the_released_directory_opens_in_the_middle_of_its_migration() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_released_directory_finishes_its_migration_and_fires_its_timers() {
-    let dir = unpack("application");
+    let dir = unpack("d2a2840", "application");
     let node = start(node_at::<Orders<2>>(config(&dir.path().join("node")), 4 * HOUR)).await;
     let orders = Handle::<Orders<2>>::new(&node);
     let mut events = orders.subscribe(1).await.unwrap();
@@ -59,7 +48,7 @@ async fn the_released_directory_finishes_its_migration_and_fires_its_timers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_released_idempotency_keys_last_for_a_day() {
-    let dir = unpack("application");
+    let dir = unpack("d2a2840", "application");
     let start_at = |hours: u32| start(node_at::<Orders<2>>(config(&dir.path().join("node")), hours * HOUR));
     let call = async |node: &d_engine::Node, key: &str| {
         Handle::<Orders<2>>::new(node).call_once(key, place(9, 9)).await.unwrap()
@@ -81,5 +70,20 @@ async fn the_released_idempotency_keys_last_for_a_day() {
     };
     timeout(WITHIN, expiry).await.unwrap();
     assert_eq!(call(&node, "order 1").await, Ok(5));
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_binary_reads_the_released_rows_idempotency_keys_and_parked_timer() {
+    let dir = unpack("d2a2840", "application");
+    let config = config(&dir.path().join("node")).listen("127.0.0.1:0");
+    let node = start(node_at::<Orders<2>>(config, Duration::ZERO)).await;
+    let address = node.listen_address().unwrap();
+    let app = |line: &str| d_engine(dir.path(), &format!("app {line} --timeout 60 --endpoints {address}"));
+
+    assert_eq!(json(&mut app("query 3")), serde_json::json!([[4, 400]]));
+    assert_eq!(json(app(r#"call "Audit""#).args(["--once", "order 2"])), 2);
+    assert_eq!(app(r#"call {"Expire":1}"#).output().unwrap().status.code(), Some(3));
+    assert_eq!(json(&mut app("retry-timer --all"))["retried"], 1);
     node.shutdown().await.unwrap();
 }

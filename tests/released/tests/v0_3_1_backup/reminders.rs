@@ -1,1 +1,0 @@
-../v0_3_1/reminders.rs

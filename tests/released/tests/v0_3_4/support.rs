@@ -1,1 +1,0 @@
-../v0_3_4cd7b43/support.rs

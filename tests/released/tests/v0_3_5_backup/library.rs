@@ -1,1 +1,0 @@
-../v0_3_2_backup/library.rs
