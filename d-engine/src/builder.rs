@@ -267,17 +267,6 @@ impl NodeBuilder {
     pub async fn start(self) -> Result<Node, StartupError> {
         self.build()?.start().await
     }
-
-    /// Opens the stores that the builder was not given.
-    #[cfg(feature = "embedded")]
-    pub(crate) async fn open_missing(mut self) -> Result<Self, StartupError> {
-        guest::pin_paths(&mut self.config);
-        self.parts.expected = Expected::of(&self.config, self.parts.is_volatile(&self.config))?;
-        let node = repair::Unstarted { config: &self.config, router: self.router.as_ref(), notice: &self.notice };
-        let open = repair::open(self.parts, node);
-        self.parts = guest::after_cancelled_starts(self.config.node.data_dir.clone(), Box::pin(open)).await?;
-        Ok(self)
-    }
 }
 
 /// A validated node that has not been started yet. Returned by [`NodeBuilder::build`].

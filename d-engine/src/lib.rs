@@ -411,9 +411,6 @@ pub use {
 // Superseded by `NodeBuilder::start`, `NodeBuilder::check` and `Node::builder`.
 #[doc(hidden)]
 pub use builder::Assembled;
-#[doc(hidden)]
-#[cfg(feature = "embedded")]
-pub use shortcuts::{check_start, open};
 // For the binary, which opens the log of any backend.
 #[doc(hidden)]
 pub use backend::{AnyBackend, Storage as AnyStorage};

@@ -1,12 +1,10 @@
-//! Functions that abbreviate common uses of [`NodeBuilder`].
+//! Functions that abbreviate common uses of [`NodeBuilder`](crate::NodeBuilder).
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio::sync::watch;
-
 use crate::config::Engine;
-use crate::{Node, NodeBuilder, NodeConfig, NodeStores, StartupError};
+use crate::{Node, NodeConfig, NodeStores, StartupError};
 
 /// How long a single-node cluster may take to become ready.
 const READY: Duration = Duration::from_secs(30);
@@ -23,26 +21,7 @@ pub async fn start(dir: impl Into<PathBuf>) -> Result<Node, StartupError> {
     Ok(node)
 }
 
-/// Like [`NodeBuilder::new`], but opens the backend's log and key-value data immediately. Superseded by [`Node::builder`].
-///
-/// # Errors
-/// Fails if the configuration is invalid, if the directory is in use, is corrupt or was created with a different engine, or if the engine
-/// was not compiled in.
-#[doc(hidden)]
-pub async fn open(mut config: NodeConfig, shutdown: watch::Receiver<()>) -> Result<NodeBuilder, StartupError> {
-    config.check()?;
-    config.fit_to_memory(crate::host::memory::limit());
-    let mut builder = NodeBuilder::new(config, shutdown);
-    builder.parts.may_replace_machine = true;
-    builder.open_missing().await
-}
-
-/// Checks whether a node could start with this configuration. This is short for [`NodeBuilder::check`].
-pub async fn check_start(config: &NodeConfig) -> Vec<StartupError> {
-    Node::builder(config.clone()).check().await
-}
-
-/// Opens the log and the key-value machine in a data directory. This is short for [`NodeBuilder::into_stores`].
+/// Opens the log and the key-value machine in a data directory. This is short for [`NodeBuilder::into_stores`](crate::NodeBuilder::into_stores).
 ///
 /// If `engine` is `None`, an existing directory keeps its engine and a new one uses `file`.
 ///
@@ -55,7 +34,7 @@ pub async fn check_start(config: &NodeConfig) -> Vec<StartupError> {
 /// ```
 ///
 /// # Errors
-/// Same as [`NodeBuilder::into_stores`].
+/// Same as [`NodeBuilder::into_stores`](crate::NodeBuilder::into_stores).
 pub fn stores(dir: &Path, engine: Option<Engine>) -> Result<NodeStores, d_engine_core::Error> {
     let mut config = NodeConfig::for_dir(dir);
     config.storage.engine = engine;

@@ -17,7 +17,7 @@ use d_engine::{
     Ext4, LocalRouter, LogId, Node, NodeConfig, Restore, SnapshotSource, StartupError, Survivor, file_stores, restore,
 };
 use support::rows::{Content, Form, PLAIN, count_on};
-use support::{eventually, on_files, ready};
+use support::{builder, eventually, ready};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -38,7 +38,7 @@ fn disk(test: &str) -> Option<Ext4> {
 }
 
 async fn start(dir: &Path) -> Node {
-    ready(on_files(NodeConfig::new(1, dir)).await).await
+    ready(builder(NodeConfig::new(1, dir))).await
 }
 
 /// Starts the node in `dir`, which must be whole, and gives the digest of its state.
@@ -51,9 +51,8 @@ async fn digest_in(dir: &Path) -> [u8; 32] {
 
 /// Whether a start is refused because of a marker.
 async fn is_marked(dir: &Path) -> bool {
-    let (_, shutdown) = watch::channel(());
-    let opened = d_engine::open(NodeConfig::new(1, dir), shutdown).await.map(|_| ());
-    matches!(opened, Err(StartupError::HalfMade { .. } | StartupError::Replaced { .. }))
+    let started = builder(NodeConfig::new(1, dir)).start().await;
+    matches!(started, Err(StartupError::HalfMade { .. } | StartupError::Replaced { .. }))
 }
 
 /// A node with some data, in a directory that stays.

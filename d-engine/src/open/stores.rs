@@ -45,8 +45,6 @@ pub(crate) struct Parts {
     pub(crate) machine: Option<Arc<dyn StateMachine>>,
     /// Opens `machine`.
     pub(crate) open_machine: Option<OpenMachine>,
-    /// The caller may still replace the built-in machine after it has been opened.
-    pub(crate) may_replace_machine: bool,
     /// The state machine's files are expected to precede the log.
     pub(crate) is_adopting: bool,
     /// Adds an application to the built-in machine.
@@ -65,8 +63,6 @@ pub(crate) struct Parts {
     /// The claims to the stores that were opened on that server. The start makes them.
     pub(crate) claims: Arc<Vec<Claim>>,
     built_in: Option<KvStateMachine>,
-    /// The name of the backend that has opened the missing stores.
-    opened_by: Option<&'static str>,
     /// The program has opened `storage`, so the node can neither close nor move it.
     is_storage_given: bool,
 }
@@ -95,7 +91,6 @@ impl Parts {
             storage: self.storage.clone().filter(|_| self.is_storage_given),
             machine: self.machine.clone().filter(|_| self.is_machine_given()),
             open_machine: self.open_machine.clone(),
-            may_replace_machine: self.may_replace_machine,
             extend: self.extend.clone(),
             apps: self.apps.clone(),
             dir: self.dir.clone(),
@@ -152,9 +147,6 @@ impl Parts {
         let why = match (self.backend, config.storage.engine) {
             (Some(AnyBackend { name, .. }), Some(engine)) if name != engine.name() => format!(
                 "storage.engine is \"{engine}\", but NodeBuilder::backend selects \"{name}\"; remove one of the two"
-            ),
-            (Some(AnyBackend { name, .. }), _) if self.opened_by.is_some_and(|other| other != name) => format!(
-                "d_engine::open has already opened the data directory, but not with \"{name}\"; use Node::builder instead"
             ),
             _ if self.apps.len() > 1 => format!(
                 "NodeBuilder::app was called for '{}', but a cluster runs one application; combine their commands in one enum",
@@ -254,7 +246,6 @@ impl Parts {
         if let Some(storage) = &self.storage {
             crate::lifecycle::belonging::admit(dir, &*storage.meta, self.expected.as_ref())?;
         }
-        self.opened_by = Some(backend.name);
         if let Some(open) = self.open_machine.as_ref().filter(|_| self.machine.is_none()) {
             self.machine = Some(open(&dir.join("state")).map_err(StartupStep::OpeningMachine.failed())?);
         }
@@ -380,7 +371,7 @@ impl Parts {
             machine_name::check(dir, &PartNames::new(backend.name, machine))?;
         }
         if creates_log {
-            check_unused(dir, backend.name, self.machine.is_some() || self.may_replace_machine || self.is_adopting)?;
+            check_unused(dir, backend.name, self.machine.is_some() || self.is_adopting)?;
         }
         // Opening would create a log where the missing one belongs.
         if self.storage.is_none() && (creates_log || traces::is_local(backend.name)) && traces::has_no_files(dir, LOG) {
@@ -429,7 +420,7 @@ impl Parts {
     /// Returns the name of the state machine that the node will run, if it is known before anything is opened.
     fn machine_name(&self) -> Option<&str> {
         match &self.machine {
-            _ if self.open_machine.is_some() || self.may_replace_machine => None,
+            _ if self.open_machine.is_some() => None,
             Some(machine) => machine.machine_name(),
             None => Some(KEY_VALUE_MACHINE),
         }

@@ -12,7 +12,7 @@ use d_engine::recovery::{Restore, Survivor, restore};
 use d_engine::{Client, ClientError, ClientOptions, KvCommand, Node, Operation, ReadMode, Reason, file_stores};
 
 use crate::support::{
-    self, OverTcp, alone_in_memory, client_of, eventually, on_files, purge_beyond, ready, shut_down, until_voter,
+    self, OverTcp, alone_in_memory, builder, client_of, eventually, purge_beyond, ready, shut_down, until_voter,
 };
 
 type Called = Result<(), ClientError>;
@@ -324,12 +324,12 @@ async fn a_node_that_has_missed_access_control_serves_no_stranger_while_it_catch
     shut_down(nodes).await;
 
     // Alone, so that the calls arrive before it can learn anything.
-    let behind = on_files(cluster.founder(3)).await.start().await.unwrap();
+    let behind = builder(cluster.founder(3)).start().await.unwrap();
     let stranger = d_engine_net::Connection::new(cluster.address(3));
     let deadline = tokio::time::Instant::now() + support::WITHIN;
     let put = stranger.propose(KvCommand::Put { key: "app/k".into(), value: "mine".into() }.encode(), false, deadline);
     let get = stranger.read(d_engine::KvQuery::Get { key: "app/k".into() }.encode(), ReadMode::Linearizable, deadline);
-    let (put, got, other) = tokio::join!(put, get, async { ready(on_files(cluster.founder(1)).await).await });
+    let (put, got, other) = tokio::join!(put, get, async { ready(builder(cluster.founder(1))).await });
     assert!(put.is_err() && got.is_err(), "{put:?} {got:?}");
     assert_eq!(other.get("app/k").await.unwrap().value.unwrap(), "v");
     shut_down([behind, other]).await;
@@ -349,18 +349,18 @@ async fn users_survive_restarts_reach_new_members_and_return_with_an_archive() {
     let cluster = OverTcp::new(2);
     let mut config = cluster.config(1);
     config.snapshot.max_entries_behind = 0;
-    let first = ready(on_files(config.clone()).await).await;
+    let first = ready(builder(config.clone())).await;
     let admin = AccessToken::generate("admin").unwrap();
     first.access_on(&admin).await.unwrap();
     let token = user(&first, "app", AccessRights::none().read(KeySpan::prefix("app/"))).await;
     let written = first.put("app/k", "v").await.unwrap();
     first.shutdown().await.unwrap();
 
-    let first = ready(on_files(config).await).await;
+    let first = ready(builder(config)).await;
     // The new member gets the users in a snapshot: the entries that made them are gone.
     purge_beyond(&first, written.index).await;
     let joins = cluster.config(2).join(cluster.address(1));
-    let second = on_files(joins).await.start().await.unwrap();
+    let second = builder(joins).start().await.unwrap();
     until_voter(&first, 2).await;
     second.wait_ready(support::WITHIN).await.unwrap();
     for id in [1, 2] {
@@ -385,7 +385,7 @@ async fn users_survive_restarts_reach_new_members_and_return_with_an_archive() {
         let data = dir.path().join(format!("restored-{access_off}"));
         clusters.push(restore(Archive::open(&path).unwrap(), &data, request, file_stores).await.unwrap().cluster);
         let config = d_engine::NodeConfig::new(1, &data).listen(free.address(1));
-        let node = ready(on_files(config.clone()).await).await;
+        let node = ready(builder(config.clone())).await;
         assert_eq!(node.access_list().await.unwrap().is_on, !access_off);
         let client = client_at(free.address(1));
         let expected = if access_off { Ok(Some(b"v".to_vec())) } else { Err(AccessError::NoToken) };
@@ -399,7 +399,7 @@ async fn users_survive_restarts_reach_new_members_and_return_with_an_archive() {
         // The same way back in for a directory that is recovered.
         let survivor = Survivor::open(&data, file_stores).await.unwrap();
         survivor.access_off().force_new_cluster().await.unwrap();
-        let node = ready(on_files(config).await).await;
+        let node = ready(builder(config)).await;
         assert_eq!(read_as(&client).await, Ok(Some(b"v".to_vec())));
         node.shutdown().await.unwrap();
     }

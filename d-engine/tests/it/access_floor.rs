@@ -12,7 +12,7 @@ use d_engine::{Client, ClientError, ClientOptions, Node, NodeConfig, Reason, Sto
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::support::{OverTcp, WITHIN, client_of, digests_are_equal, eventually, on_files, ready, shut_down, until};
+use crate::support::{OverTcp, WITHIN, builder, client_of, digests_are_equal, eventually, ready, shut_down, until};
 
 /// A stopped cluster of three. Node 3 took a snapshot when `former` could read every key, and has applied its removal since.
 struct Stopped {
@@ -42,7 +42,7 @@ impl Stopped {
     }
 
     async fn start(&self, id: u64) -> Node {
-        on_files(self.cluster.founder(id)).await.start().await.unwrap()
+        builder(self.cluster.founder(id)).start().await.unwrap()
     }
 
     /// Asserts that no caller without a valid token gets anything from node 3.
@@ -153,7 +153,7 @@ async fn an_emptied_node_serves_no_key_to_a_stranger_while_it_rejoins() {
     fs::remove_dir_all(stopped.cluster.directory(3)).unwrap();
     let quick =
         |config: NodeConfig| config.automatic_repair(true).heartbeat_interval_ms(20).election_timeout_ms(100, 200);
-    let start = async |id| on_files(quick(stopped.cluster.founder(id))).await.start().await.unwrap();
+    let start = async |id| builder(quick(stopped.cluster.founder(id))).start().await.unwrap();
     let emptied = start(3).await;
     let stranger =
         Client::with_options([stopped.cluster.address(3)], ClientOptions::default().timeout(WITHIN)).unwrap();
@@ -177,7 +177,7 @@ async fn a_download_fails_once_its_user_has_lost_the_permission() {
     let cluster = OverTcp::new(1);
     let mut config = cluster.config(1);
     config.snapshot.transfer_bytes_per_s = 1 << 20;
-    let node = ready(on_files(config).await).await;
+    let node = ready(builder(config)).await;
     node.access_on(&AccessToken::generate("admin").unwrap()).await.unwrap();
     let mut random = fastrand::Rng::with_seed(1);
     for key in 0..40 {

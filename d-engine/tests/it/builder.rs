@@ -103,13 +103,6 @@ async fn a_refused_builder_and_a_volatile_node_create_no_directory() {
     assert!(!dir.exists());
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_backend_is_not_ignored_if_the_directory_is_already_open() {
-    let dir = tempfile::tempdir().unwrap();
-    let opened = d_engine::open(NodeConfig::for_dir(dir.path()), watch::channel(()).1).await.unwrap();
-    assert!(matches!(opened.backend::<Outsider>().start().await, Err(StartupError::Conflict { .. })));
-}
-
 /// The registration in the published guide to storage engines.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_storage_engine_alone_gets_the_key_value_machine() -> Result<(), Error> {

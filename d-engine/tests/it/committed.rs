@@ -9,7 +9,7 @@ use d_engine::testing::Cluster;
 use d_engine::{Committed, Error, Node, NodeConfig};
 use tokio::time::timeout;
 
-use crate::support::{WITHIN, alone_in_memory, make_leader, on_files, purge_beyond, ready, stable_leader, until};
+use crate::support::{WITHIN, alone_in_memory, builder, make_leader, purge_beyond, ready, stable_leader, until};
 
 const VALUE: [u8; 1024] = [b'v'; 1024];
 
@@ -82,14 +82,14 @@ async fn a_stream_that_falls_too_far_behind_loses_its_hold_and_can_skip_the_gap(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shutdown_ends_the_stream_and_frees_the_directory_and_older_entries_count_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let node = ready(on_files(NodeConfig::for_dir(dir.path())).await).await;
+    let node = ready(builder(NodeConfig::for_dir(dir.path()))).await;
     let last = fill(&node, 5).await;
     let mut stream = node.committed(last + 1000).unwrap();
     let (end, stopped) = tokio::join!(next(&mut stream), node.shutdown());
     stopped.unwrap();
     assert!(end.unwrap().is_none() && node.committed(1).is_err());
 
-    let node = ready(on_files(NodeConfig::for_dir(dir.path())).await).await;
+    let node = ready(builder(NodeConfig::for_dir(dir.path()))).await;
     let resumed = node.committed(1).unwrap();
     until("the hold is measured", || resumed.held_bytes() > 5 * VALUE.len() as u64).await;
     assert!(next(&mut stream).await.unwrap().is_none());
@@ -175,7 +175,7 @@ async fn a_follower_that_has_lost_acknowledged_entries_stops_and_is_marked_for_r
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_reports_a_damaged_entry_and_the_node_purges_it() {
     let dir = tempfile::tempdir().unwrap();
-    let start = async || ready(on_files(small_segments(NodeConfig::for_dir(dir.path()))).await).await;
+    let start = async || ready(builder(small_segments(NodeConfig::for_dir(dir.path())))).await;
     let node = start().await;
     let last = fill(&node, 140).await;
     node.shutdown().await.unwrap();

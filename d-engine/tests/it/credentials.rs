@@ -7,7 +7,7 @@ use d_engine::access::{AccessError, AccessRights, AccessToken, KeySpan, recover_
 use d_engine::key_value::Watch;
 use d_engine::{Client, ClientError, ClientOptions, Operation, Reason};
 
-use crate::support::{OverTcp, WITHIN, alone_in_memory, client_of, eventually, on_files, ready, shut_down, until};
+use crate::support::{OverTcp, WITHIN, alone_in_memory, builder, client_of, eventually, ready, shut_down, until};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -60,7 +60,7 @@ async fn level_3_waits_for_every_member_but_revocation_and_recovery_do_not() {
 
     // After the restart, neither node knows the version of node 3. The files exist only if the nodes ran for long enough.
     (1..=2).for_each(|id| drop(std::fs::remove_file(cluster.directory(id).join("MEMBER_LEVELS"))));
-    let start = async |id| ready(on_files(cluster.founder(id)).await).await;
+    let start = async |id| ready(builder(cluster.founder(id))).await;
     let (first, second) = tokio::join!(start(1), start(2));
     let next = token("admin");
     let refused = first.access_rotate(&next, None, HOUR).await.unwrap_err();
@@ -102,7 +102,7 @@ async fn a_member_that_is_down_does_not_disable_level_3_after_the_others_restart
     // Node 2 has to learn the level from node 1.
     drop(std::fs::remove_file(file(2)));
 
-    let start = async |id| ready(on_files(cluster.founder(id)).await).await;
+    let start = async |id| ready(builder(cluster.founder(id))).await;
     let (first, second) = tokio::join!(start(1), start(2));
     until("node 2 has heard the level", || std::fs::read_to_string(file(2)).is_ok_and(|it| it.contains("\n3 "))).await;
     for node in [&first, &second] {

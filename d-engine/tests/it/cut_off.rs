@@ -8,7 +8,7 @@ use d_engine::{Client, ClientError, ClientOptions, Node, Operation};
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    OverTcp, WITHIN, eventually, in_process, make_leader, on_files, shut_down, stable_leader, until, until_voter,
+    OverTcp, WITHIN, builder, eventually, in_process, make_leader, shut_down, stable_leader, until, until_voter,
 };
 
 async fn next_key(watcher: &mut Watcher) -> String {
@@ -68,7 +68,7 @@ async fn a_node_without_a_leader_delivers_past_changes_and_then_reports_that_it_
     let error = timeout(WITHIN, late.next()).await.unwrap().unwrap_err();
     assert!(error.to_string().contains("has no leader"), "{error}");
 
-    let _second = on_files(tcp.founder(2)).await.start().await.unwrap();
+    let _second = builder(tcp.founder(2)).start().await.unwrap();
     eventually(|| client.put("a", "w")).await;
     assert_eq!([next_key(&mut early).await, next_key(&mut late).await], ["a", "a"]);
 }
@@ -80,7 +80,7 @@ async fn restarted_alone(tcp: &OverTcp) -> Node {
     shut_down(nodes).await;
     let mut config = tcp.founder(1);
     config.limits.request_timeout_ms = 600_000;
-    on_files(config).await.start().await.unwrap()
+    builder(config).start().await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -98,7 +98,7 @@ async fn a_write_passes_a_first_endpoint_that_was_just_removed() {
     for id in 1..=3 {
         let mut config = tcp.founder(id);
         config.limits.request_timeout_ms = 600_000;
-        nodes.push(on_files(config).await.start().await.unwrap());
+        nodes.push(builder(config).start().await.unwrap());
     }
     make_leader(&nodes[0], 1).await;
     eventually(|| nodes[0].remove(3)).await;
@@ -124,7 +124,7 @@ async fn a_node_that_stays_without_a_leader_refuses_its_clients_but_keeps_embedd
     };
     timeout(WITHIN, refused).await.unwrap();
     let client = Client::with_options([tcp.address(1)], ClientOptions::default().timeout(WITHIN)).unwrap();
-    let second = async { on_files(tcp.founder(2)).await.start().await.unwrap() };
+    let second = async { builder(tcp.founder(2)).start().await.unwrap() };
     let (embedded, remote, _second) = tokio::join!(alone.put("a", "v"), client.put("b", "v"), second);
     embedded.unwrap();
     remote.unwrap();
@@ -133,7 +133,7 @@ async fn a_node_that_stays_without_a_leader_refuses_its_clients_but_keeps_embedd
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_error_of_a_node_that_is_told_to_join_itself_does_not_grow() {
     let tcp = OverTcp::new(1);
-    let node = on_files(tcp.config(1).join(tcp.address(1))).await.start().await.unwrap();
+    let node = builder(tcp.config(1).join(tcp.address(1))).start().await.unwrap();
     let expected = format!(
         "node 1 cannot join the cluster through {}: node 1 at that address does not belong to a cluster yet",
         tcp.address(1)

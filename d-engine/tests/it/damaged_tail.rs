@@ -100,7 +100,7 @@ mod over_tcp {
     use d_engine_raft::StartError;
 
     use super::*;
-    use crate::support::{OverTcp, on_files, ready};
+    use crate::support::{OverTcp, builder, ready};
 
     /// The state is in memory, so it is never ahead of the log after a restart.
     async fn start_forgetful(config: NodeConfig) -> Node {
@@ -123,7 +123,7 @@ mod over_tcp {
 
     /// A node that joins a member asks to be promoted. This one joins the cluster's last address, which is unused.
     async fn start_learner(cluster: &OverTcp, id: u64) -> Node {
-        on_files(cluster.config(id).join(cluster.addresses.last().unwrap())).await.start().await.unwrap()
+        builder(cluster.config(id).join(cluster.addresses.last().unwrap())).start().await.unwrap()
     }
 
     async fn add_learner(cluster: &OverTcp, via: &Node, node: u64) {
@@ -173,7 +173,7 @@ mod over_tcp {
             Ok(NodeStores::new(Arc::new(FileStorageEngine::open(dir.join("log"))?), Arc::new(machine)))
         };
         Survivor::open(cluster.directory(2), stores).await.unwrap().force_new_cluster().await.unwrap();
-        let recovered = ready(on_files(cluster.config(2)).await).await;
+        let recovered = ready(builder(cluster.config(2))).await;
         assert_eq!(eventually(|| recovered.get("key")).await.value.as_deref(), Some(VALUE.as_bytes()));
         shut_down([recovered]).await;
     }
@@ -181,12 +181,12 @@ mod over_tcp {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_node_whose_stored_state_includes_the_damaged_batch_refuses_to_start() {
         let cluster = OverTcp::new(1);
-        let node = ready(on_files(cluster.config(1)).await).await;
+        let node = ready(builder(cluster.config(1))).await;
         let damage = prepare_damage(&cluster.directory(1));
         eventually(|| node.put("key", VALUE)).await;
         shut_down([node]).await;
         damage(VALUE);
-        let refusal = on_files(cluster.config(1)).await.start().await.map(drop).unwrap_err();
+        let refusal = builder(cluster.config(1)).start().await.map(drop).unwrap_err();
         assert!(matches!(refusal, StartupError::Directory(StartError::LogBehindState { .. })), "{refusal}");
     }
 }

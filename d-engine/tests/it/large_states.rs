@@ -13,7 +13,7 @@ use d_engine_core::KvStore;
 use futures_util::FutureExt as _;
 
 use crate::support::hooked::{HookedStore, SortedPairs, StoreHooks};
-use crate::support::{WITHIN, eventually, on_files, purge_beyond, ready, stable_leader, until};
+use crate::support::{WITHIN, builder, eventually, purge_beyond, ready, stable_leader, until};
 
 /// Makes a store claim to be large, and pauses a replacement in place until the test lets it continue.
 struct Pause {
@@ -76,7 +76,7 @@ async fn an_idle_node_frees_its_log_snapshots_and_checkpoint_after_its_data_is_d
     let dir = tempfile::tempdir().unwrap();
     let mut config = NodeConfig::for_dir(dir.path());
     config.limits.request_timeout_ms = WITHIN.as_millis() as u64;
-    let start = async || ready(on_files(config.clone()).await).await;
+    let start = async || ready(builder(config.clone())).await;
     let node = start().await;
     for n in 0..20 {
         eventually(|| node.put(format!("key{n}"), vec![1; 1 << 20])).await;

@@ -12,12 +12,12 @@ use d_engine::{KvStateMachine, LocalRouter, Node, NodeConfig, SharedStateMachine
 
 use crate::support::adder::Adder;
 use crate::support::counter::{Meter, Tally, Unnamed};
-use crate::support::{OverTcp, WITHIN, client_of, founder_in_process, on_files, ready, shut_down};
+use crate::support::{OverTcp, WITHIN, builder, client_of, founder_in_process, ready, shut_down};
 
 const NAME_FILE: &str = "MACHINE_NAME";
 
 async fn start(dir: &Path, machine: impl SharedStateMachine) -> Result<Node, StartupError> {
-    let node = on_files(NodeConfig::for_dir(dir).listen("127.0.0.1:0")).await.state_machine(machine).start().await?;
+    let node = builder(NodeConfig::for_dir(dir).listen("127.0.0.1:0")).state_machine(machine).start().await?;
     node.wait_ready(WITHIN).await?;
     Ok(node)
 }
@@ -153,8 +153,8 @@ async fn a_panic_in_restore_is_an_error_that_leaves_nothing_behind() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_another_state_machine_is_not_added() {
     let net = OverTcp::new(2);
-    let leader = ready(on_files(net.config(1)).await).await;
-    let joining = on_files(net.config(2).join(net.address(1))).await;
+    let leader = ready(builder(net.config(1))).await;
+    let joining = builder(net.config(2).join(net.address(1)));
     let other = joining.state_machine(Tally::machine()).start().await.unwrap();
     let error = leader.add_learner(2, net.address(2)).await.unwrap_err().to_string();
     assert!(error.contains(r#"node 2 runs the state machine "tally", but node 1 runs "key-value""#), "{error}");
@@ -165,8 +165,8 @@ async fn a_node_with_another_state_machine_is_not_added() {
 #[tokio::test(flavor = "multi_thread")]
 async fn founders_with_different_state_machines_refuse_each_other_and_say_why() {
     let net = OverTcp::new(2);
-    let one = on_files(net.founder(1)).await.start().await.unwrap();
-    let other = on_files(net.founder(2)).await.state_machine(Tally::machine()).start().await.unwrap();
+    let one = builder(net.founder(1)).start().await.unwrap();
+    let other = builder(net.founder(2)).state_machine(Tally::machine()).start().await.unwrap();
     let why = r#"node 1 runs the state machine "key-value", but node 2 runs "tally""#;
     let reported =
         async { while !one.wait_ready(Duration::from_millis(20)).await.unwrap_err().to_string().contains(why) {} };
@@ -179,7 +179,7 @@ async fn founders_with_different_state_machines_refuse_each_other_and_say_why() 
 async fn nodes_in_one_process_compare_names_too_and_a_name_can_be_introduced_node_by_node() {
     let (dir, router) = (tempfile::tempdir().unwrap(), LocalRouter::new());
     let founder = async |id: u64, machine: Arc<dyn StateMachine>| {
-        let node = on_files(founder_in_process(id, dir.path().join(id.to_string()))).await;
+        let node = builder(founder_in_process(id, dir.path().join(id.to_string())));
         node.in_process(&router).state_machine(machine).start().await.unwrap()
     };
     let mut nodes = vec![founder(1, Tally::machine().into_dyn()).await];

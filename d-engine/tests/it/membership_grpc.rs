@@ -4,7 +4,7 @@
 use d_engine::{Client, ClientError, Compression, MembershipError, Node, NodeConfig, Operation, Reason};
 
 use crate::support::{
-    self, OverTcp, digests_are_equal, eventually, make_leader, on_files, purge_beyond, ready, shut_down, until,
+    self, OverTcp, builder, digests_are_equal, eventually, make_leader, purge_beyond, ready, shut_down, until,
     until_voter,
 };
 
@@ -36,12 +36,12 @@ impl Cluster {
 
     /// Starts a node that asks node 1 to be added.
     async fn join(&self, id: u64) -> Node {
-        on_files(self.config(id).join(self.address(1))).await.start().await.unwrap()
+        builder(self.config(id).join(self.address(1))).start().await.unwrap()
     }
 
     /// Node 1 with members 2 to `count`, which have asked it to be added.
     async fn grown(&self, count: u64) -> Vec<Node> {
-        let mut nodes = vec![ready(on_files(self.config(1)).await).await];
+        let mut nodes = vec![ready(builder(self.config(1))).await];
         for id in 2..=count {
             nodes.push(self.join(id).await);
             until_voter(&nodes[0], id).await;
@@ -101,7 +101,7 @@ async fn nodes_join_one_that_runs_and_the_membership_survives_a_restart_of_all()
     // The members are known from the log.
     let mut nodes = Vec::new();
     for id in 1..=3 {
-        nodes.push(on_files(cluster.config(id)).await.start().await.unwrap());
+        nodes.push(builder(cluster.config(id)).start().await.unwrap());
     }
     assert_eq!(eventually(|| nodes[0].get("any")).await.value.unwrap(), "joined");
     eventually(|| nodes[1].put("any", "again")).await;
@@ -182,7 +182,7 @@ async fn a_member_that_moves_is_found_at_its_new_address() {
     nodes.pop().unwrap().shutdown().await.unwrap();
     let mut moved = cluster.config(2).advertise(cluster.address(3));
     moved.node.listen = Some(cluster.address(3).to_owned());
-    nodes.push(on_files(moved).await.start().await.unwrap());
+    nodes.push(builder(moved).start().await.unwrap());
     eventually(|| nodes[1].put("any", "from the new place")).await;
     let has_moved = || {
         let status = nodes[0].status();
@@ -201,11 +201,11 @@ async fn a_new_member_replays_memberships_in_which_the_leader_had_another_direct
         config.node.id = id;
         // The log arrives in many steps, each of which must be acknowledged.
         (config.raft.max_inflight_messages, config.raft.max_message_bytes) = (1, 1_000);
-        let node = on_files(config).await.start().await.unwrap();
+        let node = builder(config).start().await.unwrap();
         until_voter(member, id).await;
         node
     };
-    let former = ready(on_files(cluster.config(1)).await).await;
+    let former = ready(builder(cluster.config(1))).await;
     for _ in 0..100 {
         former.put("k", vec![0; 1_000]).await.unwrap();
     }
@@ -230,7 +230,7 @@ async fn a_member_that_was_down_follows_a_leader_with_a_new_directory_and_addres
 
     let mut config = cluster.config(6).join(cluster.address(1));
     config.node.id = 4;
-    nodes.push(on_files(config).await.start().await.unwrap());
+    nodes.push(builder(config).start().await.unwrap());
     let replace = Operation::Replace { old: 4, node: 4, address: cluster.address(6).to_owned(), promote: true };
     until_accepted(|| nodes[0].operate(replace.clone())).await;
     eventually(|| nodes[3].get("k")).await;

@@ -10,8 +10,8 @@ use d_engine::{Client, ClientError, ClientOptions, KeyValue, KvStateMachine, Loc
 use futures_util::future::join_all;
 
 use crate::support::{
-    OverTcp, WITHIN, builder, eventually, founder_in_process, in_memory, in_process, make_leader, on_files, ready,
-    shut_down, stable_leader, until,
+    OverTcp, WITHIN, builder, eventually, founder_in_process, in_memory, in_process, make_leader, ready, shut_down,
+    stable_leader, until,
 };
 
 const QUOTA: u64 = 2 << 20;
@@ -246,7 +246,7 @@ fn on_disk(directory: &std::path::Path) -> Arc<KvStateMachine> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_quota_of_a_voter_that_is_down_survives_restarts_and_is_passed_on() {
     let cluster = OverTcp::new(3);
-    let start = async |config| ready(on_files(config).await).await;
+    let start = async |config| ready(builder(config)).await;
     let nodes = join_all([cluster.founder(1), cluster.founder(2), with_quota(cluster.founder(3))].map(&start)).await;
     let file = |id| cluster.directory(id).join("MEMBER_QUOTAS");
     until("the quota is stored", || std::fs::read_to_string(file(1)).is_ok_and(|it| it.contains("\n3 "))).await;

@@ -17,7 +17,6 @@ use d_engine::{
     ReadMode, Reason, RebuildError, Restore, SnapshotContent, StartupError, StateMachine, StorageEngine, Survivor,
     Watch, Watched, file_stores, restore,
 };
-use tokio::sync::watch;
 
 use crate::support;
 use crate::support::faulty::{Fault, Faulty, FaultyEngine, Step};
@@ -202,9 +201,8 @@ async fn a_restore_that_dies_at_any_step_leaves_a_directory_that_is_refused() {
         assert!(names(&target).contains("RESTORING"));
         let again = restore(Archive::open(&path).unwrap(), &target, alone(), file_stores).await;
         assert!(matches!(again, Err(RebuildError::Startup(StartupError::HalfMade { .. }))));
-        let (_, shutdown) = watch::channel(());
-        let opened = d_engine::open(NodeConfig::new(1, &target), shutdown).await.map(|_| ());
-        assert!(matches!(opened, Err(StartupError::HalfMade { .. })));
+        let started = Node::builder(NodeConfig::new(1, &target)).start().await;
+        assert!(matches!(started, Err(StartupError::HalfMade { .. })));
         let engine = Arc::new(FileStorageEngine::open(target.join("log")).unwrap());
         let machine = Arc::new(KvStateMachine::new(FileKvStore::open(target.join("kv")).unwrap()).unwrap());
         let started = builder(&target, engine, machine).start().await;
@@ -257,7 +255,7 @@ async fn a_recovery_applies_the_whole_log_in_the_new_directory_and_nothing_in_th
     // Given up again: the old directory goes on where it was, once its mark is gone.
     assert!(matches!(d_engine::start(&recovered.old).await, Err(StartupError::Replaced { .. })));
     std::fs::remove_file(recovered.old.join("REPLACED")).unwrap();
-    let node = ready(support::on_files(NodeConfig::new(1, &recovered.old)).await).await;
+    let node = ready(support::builder(NodeConfig::new(1, &recovered.old))).await;
     assert_ne!(node.digest().await.unwrap().digest, before.digest, "alone, it may commit what it holds");
     node.shutdown().await.unwrap();
 }

@@ -8,7 +8,7 @@ use d_engine::{Node, NodeConfig, Operation, StartError, StartupError};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use crate::support::{OverTcp, WITHIN, builder, eventually, on_files, ready, shut_down, until, until_it_votes};
+use crate::support::{OverTcp, WITHIN, builder, eventually, ready, shut_down, until, until_it_votes};
 
 /// The node at place `own`, whose seeds are at the places `seeds`.
 fn config(places: &OverTcp, own: u64, seeds: &[u64]) -> NodeConfig {
@@ -54,7 +54,7 @@ async fn three_nodes_bootstrap_and_two_more_join_at_once_while_a_seed_is_down() 
     eventually(|| nodes[0].put("k", "v")).await;
     shut_down(nodes.pop()).await;
     let (unlisted, listed) = (config(&places, 4, &[1, 2, 3]), config(&places, 5, &[1, 2, 3, 4, 5]));
-    nodes.extend(join_all([builder(unlisted), on_files(listed).await].map(ready)).await);
+    nodes.extend(join_all([builder(unlisted), builder(listed)].map(ready)).await);
     join_all(nodes.iter().map(votes_with_the_data)).await;
     assert!(nodes.iter().all(|node| (100_000..1_000_000).contains(&node.id())));
     shut_down(nodes).await;

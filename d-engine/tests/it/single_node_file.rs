@@ -51,7 +51,7 @@ async fn a_directory_in_use_is_refused_by_name() {
 async fn a_directory_of_another_node_is_refused_by_name() {
     let dir = tempfile::tempdir().unwrap();
     d_engine::start(dir.path()).await.unwrap().shutdown().await.unwrap();
-    let text = support::on_files(NodeConfig::for_dir(dir.path()).id(7)).await.start().await.unwrap_err().to_string();
+    let text = support::builder(NodeConfig::for_dir(dir.path()).id(7)).start().await.unwrap_err().to_string();
     assert!(text.contains("belongs to node 1, but this node's id is 7"), "{text}");
     // Refusing changed nothing and left the directory free.
     d_engine::start(dir.path()).await.unwrap().shutdown().await.unwrap();
@@ -62,7 +62,7 @@ async fn the_watch_ends_the_node_and_so_does_its_sender() {
     for drops in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let (stop, shutdown) = watch::channel(());
-        let node = d_engine::open(NodeConfig::for_dir(dir.path()), shutdown).await.unwrap().start().await.unwrap();
+        let node = d_engine::NodeBuilder::new(NodeConfig::for_dir(dir.path()), shutdown).start().await.unwrap();
         node.wait_ready(support::WITHIN).await.unwrap();
         if !drops {
             stop.send(()).unwrap();

@@ -7,7 +7,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::support::{OverTcp, WITHIN, on_files, shut_down, until};
+use crate::support::{OverTcp, WITHIN, builder, shut_down, until};
 
 /// Forwards connections to `target`, at up to 80 kB/s in that direction.
 async fn relay(listener: TcpListener, target: String) {
@@ -37,7 +37,7 @@ async fn a_large_entry_on_a_slow_link_does_not_depose_the_leader() {
     }
     for (id, address) in peers.clone() {
         let config = tcp.config(id).advertise(address).peers(peers.clone()).request_timeout_ms(120_000);
-        nodes.push(on_files(config).await.start().await.unwrap());
+        nodes.push(builder(config).start().await.unwrap());
     }
     for node in &nodes {
         node.wait_ready(WITHIN).await.unwrap();

@@ -10,7 +10,7 @@ use d_engine::archive::{SaveOptions, save};
 use d_engine::testing::Cluster;
 use d_engine::{Node, NodeConfig, Operation};
 
-use crate::support::{WITHIN, on_files, ready, stable_leader, until};
+use crate::support::{WITHIN, builder, ready, stable_leader, until};
 
 /// Purges everything up to a snapshot, in small segments, so that files are deleted.
 fn config(dir: &Path) -> NodeConfig {
@@ -25,7 +25,7 @@ fn purging(mut config: NodeConfig) -> NodeConfig {
 }
 
 async fn start(config: NodeConfig) -> Node {
-    ready(on_files(config).await).await
+    ready(builder(config)).await
 }
 
 async fn fill(node: &Node, count: usize) {
@@ -86,7 +86,7 @@ async fn a_machine_that_is_behind_the_purged_log_starts_from_the_snapshot() {
 
     std::fs::remove_dir_all(dir.path().join("kv")).unwrap();
     std::fs::remove_dir_all(dir.path().join("snapshots")).unwrap();
-    let refused = on_files(config(dir.path())).await.start().await.unwrap_err().to_string();
+    let refused = builder(config(dir.path())).start().await.unwrap_err().to_string();
     assert!(refused.contains("neither the log nor any snapshot"), "{refused}");
 }
 

@@ -3,7 +3,7 @@
 
 use d_engine::{Client, ClientError, NodeConfig, StartupError};
 
-use crate::support::{OverTcp, digests_are_equal, eventually, on_files, ready, shut_down};
+use crate::support::{OverTcp, builder, digests_are_equal, eventually, ready, shut_down};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_node_takes_writes_and_the_cluster_outlives_its_leader() {
@@ -32,7 +32,7 @@ async fn any_node_takes_writes_and_the_cluster_outlives_its_leader() {
         assert_eq!(eventually(|| node.get("wire")).await.value.unwrap(), "1");
     }
 
-    nodes.push(ready(on_files(cluster.founder(leader)).await).await);
+    nodes.push(ready(builder(cluster.founder(leader))).await);
     assert_eq!(eventually(|| nodes[2].get("after")).await.value.unwrap(), "2");
     eventually(|| nodes[2].put("returned", "3")).await;
     digests_are_equal(&nodes).await;
@@ -44,7 +44,7 @@ async fn an_address_in_use_is_named_and_the_directory_stays_untouched() {
     let dir = tempfile::tempdir().unwrap();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
-    let error = on_files(NodeConfig::for_dir(dir.path()).listen(&address)).await.start().await.unwrap_err();
+    let error = builder(NodeConfig::for_dir(dir.path()).listen(&address)).start().await.unwrap_err();
     assert!(matches!(error, StartupError::Listen { .. }), "{error}");
     assert!(
         error.to_string().contains(&address)
@@ -57,7 +57,7 @@ async fn an_address_in_use_is_named_and_the_directory_stays_untouched() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_of_three_names_those_it_cannot_reach() {
     let cluster = OverTcp::new(3);
-    let node = on_files(cluster.founder(1).request_timeout_ms(1000)).await.start().await.unwrap();
+    let node = builder(cluster.founder(1).request_timeout_ms(1000)).start().await.unwrap();
     let ClientError::Unavailable { why } = node.put("a", "b").await.unwrap_err() else { panic!("not unavailable") };
     assert!(why.contains("node 2 is unreachable") && why.contains("node 3 is unreachable"), "{why}");
     node.shutdown().await.unwrap();
@@ -66,7 +66,7 @@ async fn the_last_of_three_names_those_it_cannot_reach() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_reports_the_cause_from_the_last_of_three_whichever_node_it_tried_last() {
     let cluster = OverTcp::new(3);
-    let node = on_files(cluster.founder(1).request_timeout_ms(100)).await.start().await.unwrap();
+    let node = builder(cluster.founder(1).request_timeout_ms(100)).start().await.unwrap();
     let client = Client::new([1, 2, 3].map(|id| cluster.address(id))).unwrap();
     let error = client.get("a").await.unwrap_err().to_string();
     assert!(error.contains("node 2 is unreachable"), "{error}");

@@ -8,7 +8,7 @@ use d_engine::testing::Cluster;
 use d_engine::{Client, ClientError, Delete, Node, NodeConfig, Watch, Watched, Watcher};
 use tokio::time::timeout;
 
-use crate::support::{OverTcp, WITHIN, client_of, eventually, on_files, ready, shut_down, stable_leader, until};
+use crate::support::{OverTcp, WITHIN, builder, client_of, eventually, ready, shut_down, stable_leader, until};
 
 /// The next change as `revision key`, whatever comes between.
 async fn next(watcher: &mut Watcher) -> String {
@@ -112,7 +112,7 @@ async fn a_restart_of_all_nodes_ends_no_watch_and_repeats_nothing() {
 }
 
 async fn alone(dir: &Path) -> (Node, Client) {
-    let node = ready(on_files(NodeConfig::for_dir(dir).listen("127.0.0.1:0").request_timeout_ms(60_000)).await).await;
+    let node = ready(builder(NodeConfig::for_dir(dir).listen("127.0.0.1:0").request_timeout_ms(60_000))).await;
     let client = client_of(&node);
     (node, client)
 }

@@ -54,8 +54,7 @@ impl Ports {
         let directory = tempfile::tempdir().unwrap();
         let mut config = NodeConfig::for_dir(directory.path()).listen("127.0.0.1:0");
         config.limits.request_timeout_ms = 30_000;
-        let (_, never) = tokio::sync::watch::channel(());
-        let node = d_engine::open(config, never).await.unwrap().start().await.unwrap();
+        let node = d_engine::Node::builder(config).start().await.unwrap();
         node.wait_ready(PATIENCE).await.unwrap();
         let server = d_engine_etcd::serve(&node, "127.0.0.1:0").await.unwrap();
         let channel = Channel::from_shared(format!("http://{}", server.address())).unwrap().connect().await.unwrap();

@@ -20,7 +20,6 @@ use d_engine::storage::{KvStore as _, WriteBatch};
 use d_engine::{
     Client, ClientError, ClientOptions, KvStateMachine, MembershipError, Node, NodeBuilder, NodeConfig, Reason,
 };
-use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 /// Deadline of everything that a test waits for.
@@ -71,12 +70,6 @@ pub async fn alone_in_memory() -> Node {
 pub fn client_of(node: &Node) -> Client {
     let address = node.status().members[0].address.clone();
     Client::with_options([address], ClientOptions::default().timeout(WITHIN)).unwrap()
-}
-
-/// File storage and the key-value machine.
-pub async fn on_files(config: NodeConfig) -> NodeBuilder {
-    show_log();
-    d_engine::open(config, watch::channel(()).1).await.unwrap()
 }
 
 /// Address of a node that is joined with others by a `LocalRouter`.
@@ -133,7 +126,7 @@ impl OverTcp {
     pub async fn start(&self) -> Vec<Node> {
         let mut nodes = Vec::new();
         for id in (1..).take(self.addresses.len()) {
-            nodes.push(on_files(self.founder(id)).await.start().await.unwrap());
+            nodes.push(builder(self.founder(id)).start().await.unwrap());
         }
         for node in &nodes {
             node.wait_ready(WITHIN).await.unwrap();
