@@ -43,8 +43,6 @@ pub struct NodeBuilder {
     pub(crate) config: NodeConfig,
     pub(crate) parts: Parts,
     shutdown: watch::Receiver<()>,
-    /// Whether a missing storage engine or state machine gets its default even if no backend is selected.
-    has_defaults: bool,
     router: Option<LocalRouter>,
     clock: Arc<dyn Clock>,
     pub(crate) disk_delay: DiskDelay,
@@ -87,24 +85,19 @@ impl Node {
     ///
     /// The node runs until you call [`shutdown`](Node::shutdown) or drop its last handle.
     pub fn builder(config: NodeConfig) -> NodeBuilder {
-        NodeBuilder { has_defaults: true, ..NodeBuilder::new(config, watch::channel(()).1) }
+        NodeBuilder::new(config, watch::channel(()).1)
     }
 }
 
 impl NodeBuilder {
-    /// Like [`Node::builder`], which supersedes it, but the node also shuts down when a value is sent on `shutdown` or when the sender
+    /// Like [`Node::builder`], but the node also shuts down when a value is sent on `shutdown` or when the sender
     /// is dropped while the node is running. If the sender is dropped before the node starts, the channel is ignored.
     ///
     /// If the program drops the [`Node`] without ever using it, the node keeps running until that signal.
-    ///
-    /// For compatibility with version 0.3.0, a builder whose channel is already closed has no defaults: it requires either a
-    /// backend, or both a storage engine and a state machine.
-    #[doc(hidden)]
     pub fn new(config: NodeConfig, shutdown: watch::Receiver<()>) -> Self {
         Self {
             config,
             parts: Parts::default(),
-            has_defaults: shutdown.has_changed().is_ok(),
             shutdown,
             router: None,
             clock: Arc::new(BootClock),
@@ -129,7 +122,6 @@ impl NodeBuilder {
     #[must_use]
     pub fn backend<B: Backend>(mut self) -> Self {
         self.parts.backend = Some(AnyBackend::of::<B>());
-        self.has_defaults = true;
         self
     }
 
@@ -178,7 +170,6 @@ impl NodeBuilder {
     ) -> Self {
         self.parts.machine = None;
         self.parts.open_machine = Some(Arc::new(move |dir| Ok(Arc::new(open(dir)?).into_dyn())));
-        self.has_defaults = true;
         self
     }
 
@@ -190,7 +181,6 @@ impl NodeBuilder {
         extend: impl Fn(KvStateMachine) -> Result<KvStateMachine, Error> + Send + Sync + 'static,
     ) -> Self {
         self.parts.extend = Some(Arc::new(extend));
-        self.has_defaults = true;
         self
     }
 
@@ -238,12 +228,6 @@ impl NodeBuilder {
     /// Fails if the configuration is invalid or contradicts the builder, or if the storage is not durable enough for a voter in a
     /// multi-node cluster.
     pub fn build(self) -> Result<Assembled, StartupError> {
-        if !self.has_defaults && self.parts.storage.is_none() {
-            return Err(StartupError::MissingPart { part: "storage engine", method: "storage_engine" });
-        }
-        if !self.has_defaults && !self.parts.has_machine() {
-            return Err(StartupError::MissingPart { part: "state machine", method: "state_machine" });
-        }
         if self.router.is_some() && self.config.has_network() {
             let why = "NodeBuilder::in_process and NodeBuilder::network both connect the node; remove one of the two";
             return Err(StartupError::Conflict { why: why.to_owned() });

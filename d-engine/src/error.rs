@@ -16,14 +16,6 @@ pub(crate) use step::StartupStep;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartupError {
-    /// A required part was not passed to the builder.
-    #[error("no {part} is configured; set one with NodeBuilder::{method}(..)")]
-    MissingPart {
-        /// The missing part.
-        part: &'static str,
-        /// The builder method that sets it.
-        method: &'static str,
-    },
     /// The builder's settings contradict each other or the configuration.
     #[error("{why}")]
     Conflict {
