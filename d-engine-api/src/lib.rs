@@ -28,7 +28,6 @@ mod part_names;
 mod printable;
 mod quota;
 mod readiness;
-mod renamed;
 mod report;
 mod requests;
 mod responses;
@@ -62,8 +61,6 @@ pub use part_names::PartNames;
 #[doc(hidden)]
 pub use printable::printable;
 pub use quota::Quota;
-#[doc(no_inline)]
-pub use renamed::*;
 pub use report::{AppReport, DuplicateReport, MemberLevel, NodeEvent, NodeReport};
 pub use requests::{Delete, Put, Range, Txn, Watch};
 pub use responses::{

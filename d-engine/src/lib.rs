@@ -371,12 +371,6 @@ pub mod recovery {
 
 // Root paths that released programs use. The items are documented in the modules above.
 #[doc(hidden)]
-#[allow(deprecated, reason = "programs use the former names")]
-pub use d_engine_api::{
-    Counted, Decided, Deleted, Got, Granted, KeptAlive, Leased, LeasesListed, Listed, Removed, Replaced, Revoked,
-    Swapped, Written,
-};
-#[doc(hidden)]
 #[cfg(feature = "embedded")]
 pub use shortcuts::{file_stores, stores};
 #[doc(hidden)]

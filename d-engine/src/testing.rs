@@ -247,12 +247,6 @@ impl Cluster {
         }
     }
 
-    /// The former name of [`wait_until_caught_up`](Self::wait_until_caught_up).
-    #[doc(hidden)]
-    pub async fn wait_until_level(&self) -> Result<(), TestError> {
-        self.wait_until_caught_up().await
-    }
-
     /// Waits until all running nodes have caught up, checks that their key-value stores have the same digest, and returns it.
     ///
     /// # Errors

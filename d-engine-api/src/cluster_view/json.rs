@@ -24,7 +24,6 @@ impl ClusterView {
             "term": leader.map(|leader| leader.term),
             "voters": self.voters,
             "voters_taking_part": self.voters_taking_part,
-            "voters_needed": self.quorum(),
             "quorum": self.quorum(),
             "may_fail": self.may_fail(),
             "quota": self.quota().map(quota),

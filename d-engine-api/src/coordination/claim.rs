@@ -108,12 +108,6 @@ impl Claim {
         if decided.succeeded { Ok(decided.revision) } else { Err(lost(&self.queue)) }
     }
 
-    /// The former name of [`txn`](Self::txn).
-    #[doc(hidden)]
-    pub async fn carry_out(&self, txn: Txn) -> Result<u64> {
-        self.txn(txn).await
-    }
-
     /// Sets a key if this process still holds the claim, and returns the revision of the write.
     ///
     /// # Errors

@@ -70,7 +70,7 @@ pub(crate) struct Freshness {
     local: bool,
     /// Performs a lease read, which skips the quorum round trip but assumes bounded clock drift. Falls back to a linearizable read
     /// unless raft.lease_reads is set on the nodes
-    #[arg(long, alias = "by-lease", conflicts_with = "local")]
+    #[arg(long, conflicts_with = "local")]
     lease: bool,
 }
 

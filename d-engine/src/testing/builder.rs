@@ -84,13 +84,6 @@ impl ClusterBuilder {
         self
     }
 
-    /// The former name of [`timeout`](Self::timeout).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn patience(self, timeout: Duration) -> Self {
-        self.timeout(timeout)
-    }
-
     /// Sets a function that adjusts each node's configuration before it starts.
     ///
     /// By default, the election timeout is 500 to 1000 ms and the heartbeat interval is 50 ms.

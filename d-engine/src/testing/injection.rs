@@ -60,10 +60,4 @@ impl Cluster {
         self.heal();
         Ok(())
     }
-
-    /// The former name of [`inject`](Self::inject).
-    #[doc(hidden)]
-    pub async fn suffer(&self, fault: &Fault) -> Result<(), TestError> {
-        self.inject(fault).await
-    }
 }

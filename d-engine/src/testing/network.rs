@@ -110,12 +110,6 @@ impl Cluster {
         self.router.set_weather(Some(self.links.clone()));
     }
 
-    /// The former name of [`degrade_network`](Self::degrade_network).
-    #[doc(hidden)]
-    pub fn weather(&self, loss_percent: u8, delay_max: Duration) {
-        self.degrade_network(loss_percent, delay_max);
-    }
-
     /// Limits the link from `from` to `to` to `bytes_per_s`, until [`heal`](Cluster::heal) or the next call for this link.
     ///
     /// Raft messages queue in order, so a heartbeat waits for the entries before it. A snapshot has the same bandwidth to itself.

@@ -128,7 +128,7 @@ async fn cluster_with_a_copy(meanwhile: impl FnOnce(&MemKvStore)) -> (Cluster, B
     meanwhile(&stores[&1]);
     purge_beyond(&leader, leader.status().last + 1).await;
     cluster.restart(3).await.unwrap();
-    cluster.wait_until_level().await.unwrap();
+    cluster.wait_until_caught_up().await.unwrap();
     (cluster, stores)
 }
 
