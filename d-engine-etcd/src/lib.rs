@@ -7,6 +7,7 @@
 
 mod backend;
 pub mod import;
+#[doc(hidden)]
 pub mod proto;
 mod server;
 mod services;

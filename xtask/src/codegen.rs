@@ -36,9 +36,6 @@ const APIS: [Api; 2] = [
     },
 ];
 const DESCRIPTORS: &str = "descriptors.bin";
-/// Messages of `etcdserverpb` whose Rust structs were released with this number of fields. A new field would break struct literals,
-/// so the later ones are only in the descriptors, and in `d-engine-etcd/src/services/additions.rs`.
-const RELEASED_FIELDS: [(&str, usize); 3] = [("StatusResponse", 10), ("HashKVResponse", 3), ("SnapshotResponse", 3)];
 
 /// A generated file: its name and its content.
 type Generated = (&'static str, Vec<u8>);
@@ -92,7 +89,7 @@ fn generate(api: &Api, proto_dir: &Path) -> Result<Vec<Generated>, String> {
         // Channels are made in wire/channel.rs; a generated `connect` would collide with the method of that name.
         .build_transport(false)
         .emit_rerun_if_changed(false)
-        .compile_fds(as_released(descriptors.clone()))
+        .compile_fds(descriptors.clone())
         .and_then(|()| api.code.iter().map(read).collect::<std::io::Result<Vec<_>>>())
         .map_err(|error| format!("generating code: {error}"));
     // The directory is this process's own; what stays behind when this fails is a temporary file.
@@ -100,16 +97,6 @@ fn generate(api: &Api, proto_dir: &Path) -> Result<Vec<Generated>, String> {
     let mut generated = generated?;
     generated.push((DESCRIPTORS, described(descriptors).encode_to_vec()));
     Ok(generated)
-}
-
-fn as_released(mut descriptors: FileDescriptorSet) -> FileDescriptorSet {
-    let files = descriptors.file.iter_mut().filter(|file| file.package() == "etcdserverpb");
-    for message in files.flat_map(|file| &mut file.message_type) {
-        if let Some((_, count)) = RELEASED_FIELDS.iter().find(|(name, _)| *name == message.name()) {
-            message.field.truncate(*count);
-        }
-    }
-    descriptors
 }
 
 /// The services for people who ask a node: with the comments, and without the place of every word.

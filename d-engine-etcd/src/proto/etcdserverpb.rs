@@ -1899,6 +1899,12 @@ pub struct StatusResponse {
     pub db_size_in_use: i64,
     #[prost(bool, tag = "10")]
     pub is_learner: bool,
+    #[prost(string, tag = "11")]
+    pub storage_version: ::prost::alloc::string::String,
+    #[prost(int64, tag = "12")]
+    pub db_size_quota: i64,
+    #[prost(message, optional, tag = "13")]
+    pub downgrade_info: ::core::option::Option<DowngradeInfo>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DowngradeInfo {
@@ -1936,6 +1942,8 @@ pub struct HashKvResponse {
     pub hash: u32,
     #[prost(int64, tag = "3")]
     pub compact_revision: i64,
+    #[prost(int64, tag = "4")]
+    pub hash_revision: i64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotRequest {}
@@ -1947,6 +1955,8 @@ pub struct SnapshotResponse {
     pub remaining_bytes: u64,
     #[prost(bytes = "bytes", tag = "3")]
     pub blob: ::prost::bytes::Bytes,
+    #[prost(string, tag = "4")]
+    pub version: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MoveLeaderRequest {

@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use super::large::Reply;
 use super::metrics::Counted;
 use crate::backend::{Backend, Call, Messages, Result, errors};
-use crate::services::{Extended, WatchReply, auth, cluster, coordination, kv, lease, maintenance, range, txn, watch};
+use crate::services::{WatchReply, auth, cluster, coordination, kv, lease, maintenance, range, txn, watch};
 
 pub(super) struct Method {
     pub(super) service: &'static str,
@@ -209,13 +209,5 @@ impl<T: Message> Response for T {
 impl Response for WatchReply {
     fn encoded(&self) -> Vec<u8> {
         self.encode()
-    }
-}
-
-impl<T: Message, A: Message> Response for Extended<T, A> {
-    fn encoded(&self) -> Vec<u8> {
-        let mut encoded = self.0.encode_to_vec();
-        encoded.extend(self.1.encode_to_vec());
-        encoded
     }
 }

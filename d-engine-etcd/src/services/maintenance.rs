@@ -10,7 +10,6 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use prost::Message as _;
 use tonic::{Code, Status};
 
-use super::additions::{Extended, HashKvAdditions, SnapshotAdditions, StatusAdditions};
 use super::scratch::Scratch;
 use super::{cluster, lease};
 use crate::backend::convert::{etcd_revision, key_value, machine_revision};
@@ -23,14 +22,14 @@ use crate::snapshot_file::{Contents, Writer};
 /// Bytes of a snapshot in one response.
 const CHUNK_BYTES: u64 = 256 << 10;
 
-pub(crate) async fn status(call: &Call, _: pb::StatusRequest) -> Result<Extended<pb::StatusResponse, StatusAdditions>> {
+pub(crate) async fn status(call: &Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
     call.check_locally(&[]).await?;
     let space = space(call).await?;
     let header = call.local_header().await?;
     let status = call.caller.redact(call.node.report()).status;
     let no_leader = status.leader.is_none().then(|| Status::from(errors::NO_LEADER).message().to_owned());
     let alarm = member_without_space(call).map(|member| format!("memberID:{member} alarm:NOSPACE"));
-    let response = pb::StatusResponse {
+    Ok(pb::StatusResponse {
         header,
         version: VERSION.to_owned(),
         db_size: space.used,
@@ -41,13 +40,10 @@ pub(crate) async fn status(call: &Call, _: pb::StatusRequest) -> Result<Extended
         raft_applied_index: status.applied,
         is_learner: cluster::find(&status.members, status.node).is_ok_and(cluster::is_learner),
         errors: no_leader.into_iter().chain(alarm).chain(status.failure).collect(),
-    };
-    let additions = StatusAdditions {
         storage_version: CLUSTER_VERSION.to_owned(),
         db_size_quota: space.quota,
         downgrade_info: Some(pb::DowngradeInfo::default()),
-    };
-    Ok(Extended(response, additions))
+    })
 }
 
 /// The size of the database, and the size at which writes fail with `NOSPACE`, in bytes.
@@ -118,15 +114,12 @@ pub(crate) async fn move_leader(call: &Call, request: pb::MoveLeaderRequest) -> 
 }
 
 pub(crate) async fn hash(call: &Call, _: pb::HashRequest) -> Result<pb::HashResponse> {
-    let pb::HashKvResponse { header, hash, .. } = hash_kv(call, pb::HashKvRequest::default()).await?.0;
+    let pb::HashKvResponse { header, hash, .. } = hash_kv(call, pb::HashKvRequest::default()).await?;
     Ok(pb::HashResponse { header, hash })
 }
 
 /// CRC-32 of this node's records at a revision.
-pub(crate) async fn hash_kv(
-    call: &Call,
-    request: pb::HashKvRequest,
-) -> Result<Extended<pb::HashKvResponse, HashKvAdditions>> {
+pub(crate) async fn hash_kv(call: &Call, request: pb::HashKvRequest) -> Result<pb::HashKvResponse> {
     call.check_admin().await?;
     call.maybe_catch_up().await;
     let revisions = call.revisions(ReadMode::Local).await?;
@@ -139,15 +132,11 @@ pub(crate) async fn hash_kv(
     }
     let compact_revision = if revisions.first > 0 { etcd_revision(revisions.first) } else { -1 };
     let hash_revision = if request.revision > 0 { request.revision } else { etcd_revision(current) };
-    let response = pb::HashKvResponse { header: call.header(current), hash: hasher.finalize(), compact_revision };
-    Ok(Extended(response, HashKvAdditions { hash_revision }))
+    Ok(pb::HashKvResponse { header: call.header(current), hash: hasher.finalize(), compact_revision, hash_revision })
 }
 
 /// Keys and leases in etcd's file format.
-pub(crate) fn snapshot(
-    call: Call,
-    _: Messages<pb::SnapshotRequest>,
-) -> Messages<Extended<pb::SnapshotResponse, SnapshotAdditions>> {
+pub(crate) fn snapshot(call: Call, _: Messages<pb::SnapshotRequest>) -> Messages<pb::SnapshotResponse> {
     let chunks = async move {
         let (file, scratch, revision) = write_snapshot(&call).await?;
         let header = call.header(revision);
@@ -159,14 +148,18 @@ pub(crate) fn snapshot(
             let remaining_bytes = file.remaining_bytes();
             call.caller.continue_download().map_err(|error| call.status_of(error))?;
             Result::Ok(Some((
-                pb::SnapshotResponse { header, remaining_bytes, blob: blob.into() },
+                pb::SnapshotResponse {
+                    header,
+                    remaining_bytes,
+                    blob: blob.into(),
+                    version: CLUSTER_VERSION.to_owned(),
+                },
                 (call, file, scratch),
             )))
         };
         Ok::<_, Status>(stream::try_unfold((call, file, scratch), next))
     };
-    let with_version = |chunk| Extended(chunk, SnapshotAdditions { version: CLUSTER_VERSION.to_owned() });
-    stream::once(chunks).try_flatten().map_ok(with_version).boxed()
+    stream::once(chunks).try_flatten().boxed()
 }
 
 /// Returns the snapshot, the guard of its file, and the revision.

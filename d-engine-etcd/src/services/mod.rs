@@ -1,6 +1,5 @@
 //! etcd's methods, as functions from request to response. None of them knows gRPC or JSON.
 
-mod additions;
 pub(crate) mod auth;
 mod claim;
 pub(crate) mod cluster;
@@ -18,7 +17,6 @@ mod selection;
 pub(crate) mod txn;
 pub(crate) mod watch;
 
-pub(crate) use additions::Extended;
 pub(crate) use events::WatchReply;
 pub(crate) use selection::{Measured, RESPONSE_BYTES_MAX, Records};
 
