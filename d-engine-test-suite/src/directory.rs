@@ -58,9 +58,6 @@ pub trait Exceptions: Send + Sync + 'static {
     }
 }
 
-/// The earlier name of [`Exceptions`].
-pub use Exceptions as Backend;
-
 /// A backend with a storage engine.
 pub trait OpenEngine: Exceptions {
     /// The engine.

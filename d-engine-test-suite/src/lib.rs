@@ -21,12 +21,11 @@ pub use crash::mount::{Ext4, FileSystem, LoopDisk};
 pub use crash::process::Child;
 pub use directory::Exceptions;
 pub use entries::create_test_entry;
-pub use performance::time_appends;
 pub use server::control::ServerControl;
 #[cfg(unix)]
 pub use server::proxy::proxied_socket;
 pub use server::proxy::{call_timeout, proxied};
-pub use snapshot_matrix::{content_digest, snapshot_matrix};
+pub use snapshot_matrix::snapshot_matrix;
 pub(crate) use suite::__laws;
 pub use suite::law::{LawResult, Outcome, Violation, run_as_test};
 #[doc(hidden)]

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use d_engine_core::{Entry, EntryKind, Error, LogStore};
+use d_engine_core::Error;
 
 use crate::suite::law::say;
 
@@ -46,24 +46,4 @@ pub(crate) async fn time(work: impl Future<Output = Result<(), Error>>) -> Resul
     let start = Instant::now();
     work.await?;
     Ok(start.elapsed())
-}
-
-/// Times `calls` appends of `batch` entries with 256 bytes of data, flushing after each append.
-/// Creating the entries is not timed. This is meant for benchmarks, and leaves the entries in the log.
-///
-/// # Errors
-/// Returns the log's error.
-pub async fn time_appends<L: LogStore + ?Sized>(log: &L, batch: u64, calls: u64) -> Result<Duration, Error> {
-    let mut spent = Duration::ZERO;
-    for _ in 0..calls {
-        let first = log.last_index() + 1;
-        let entry = |index| Entry::new(index, 1, EntryKind::Command, [index as u8; 256]);
-        let entries = (first..first + batch).map(entry).collect();
-        spent += time(async {
-            log.persist_entries(entries).await?;
-            log.flush().await
-        })
-        .await?;
-    }
-    Ok(spent)
 }

@@ -4,7 +4,7 @@ use std::fs::File;
 
 use bytes::Bytes;
 use d_engine_core::snapshot::{SnapshotFooter, SnapshotHeader, SnapshotReader, SnapshotWriter};
-use d_engine_core::{Direction, Error, KeyRange, KvStore, KvView, SnapshotChecksum, WriteBatch};
+use d_engine_core::{Direction, Error, KeyRange, KvStore, KvView, WriteBatch};
 use tempfile::tempfile;
 
 use crate::suite::law::{Violation, Why};
@@ -122,12 +122,4 @@ impl KvView for Now<'_> {
     fn scan(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Result<Vec<(Bytes, Bytes)>, Error> {
         self.0.scan(range, limit, direction)
     }
-}
-
-/// Returns the digest of a store's contents. The same contents have the same digest on every backend.
-///
-/// # Errors
-/// Returns the store's error as a violation.
-pub fn content_digest(store: &dyn KvStore) -> Result<SnapshotChecksum, Violation> {
-    write("store", store).map(|(_, footer)| footer.digest)
 }

@@ -11,7 +11,6 @@ mod external;
 mod fault;
 mod in_memory;
 mod indexed_machine;
-mod minimal_machines;
 mod remote_checkpoints;
 mod toy_dir;
 mod toy_disk;
