@@ -81,10 +81,6 @@ impl<B: Backend, E: directory::Exceptions> directory::Exceptions for Stores<B, E
         },
     });
 
-    fn crash_server() -> Result<()> {
-        E::crash_server()
-    }
-
     fn server_control() -> Option<Box<dyn ServerControl>> {
         E::server_control()
     }

@@ -39,14 +39,6 @@ pub trait Exceptions: Send + Sync + 'static {
     #[doc(hidden)]
     const UNDER_TEST: Option<crate::backend::UnderTest> = None;
 
-    /// See [`StorageEngineBuilder::crash_server`].
-    ///
-    /// # Errors
-    /// The default returns `Unsupported`.
-    fn crash_server() -> Result<(), Error> {
-        Err(Error::unsupported("crashing the server"))
-    }
-
     /// See [`StorageEngineBuilder::server_control`].
     fn server_control() -> Option<Box<dyn ServerControl>> {
         None
@@ -152,10 +144,6 @@ macro_rules! answers_of_the_backend {
     () => {
         fn known_failures(&self) -> &'static [(&'static str, &'static str)] {
             B::KNOWN_FAILURES
-        }
-
-        fn crash_server(&self) -> Result<(), Error> {
-            B::crash_server()
         }
 
         fn server_control(&self) -> Option<Box<dyn ServerControl>> {

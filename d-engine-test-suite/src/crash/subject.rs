@@ -187,7 +187,7 @@ macro_rules! from_builder {
         fn crash_server(&self) -> Result<(), d_engine_core::Error> {
             match self.0.server_control() {
                 Some(server) => server.kill().and_then(|()| server.start()),
-                None => self.0.crash_server(),
+                None => Err(d_engine_core::Error::unsupported("controlling the server")),
             }
         }
 

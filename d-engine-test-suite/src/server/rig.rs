@@ -30,7 +30,6 @@ pub(crate) struct Rig<'a> {
     /// The methods that reach the server.
     pub(crate) methods: Vec<Method>,
     pub(crate) opener: &'a dyn Opener,
-    pub(crate) crash: &'a (dyn Fn() -> Result<()> + Sync),
     pub(crate) control: Option<Box<dyn ServerControl>>,
     /// Present if the store belongs to a `Backend`.
     pub(crate) options: Option<(&'static [BackendOption], BackendOptions)>,
@@ -91,7 +90,7 @@ impl Rig<'_> {
         }
     }
 
-    /// Whether errors must be those of the manual's table. Adaptors without `server_control` may be older than the table.
+    /// Whether errors must be those of the manual's table. Without `server_control`, any error is accepted.
     pub(super) fn is_strict(&self) -> bool {
         self.control.is_some()
     }
@@ -106,13 +105,9 @@ impl Rig<'_> {
 
     /// Crashes and restarts the server.
     pub(super) fn crash(&self) -> Result<(), Early> {
-        if !self.survives_power_loss && !self.is_strict() {
-            return Err(not_checked(NO_CONTROL).into());
-        }
-        match (self.crash)() {
-            Err(Error::Unsupported { .. }) => Err(not_checked(NO_CONTROL).into()),
-            result => Ok(self.law.why.ok("crashing and restarting the server", result)?),
-        }
+        let server = self.control()?;
+        self.hook("kill", server.kill())?;
+        self.hook("start", server.start())
     }
 
     /// Runs `work` between `set(true)` and `set(false)`, so that a failure leaves the server usable for the other laws.

@@ -165,15 +165,6 @@ macro_rules! shared_builder_methods {
             None
         }
 
-        /// Crashes the server that holds the data, and returns once it accepts connections again. Prefer
-        /// [`server_control`](Self::server_control), which replaces this method and enables more laws.
-        ///
-        /// # Errors
-        /// The default returns `Unsupported`, and server crashes are then not checked. Any other error fails the law.
-        fn crash_server(&self) -> Result<(), d_engine_core::Error> {
-            Err(d_engine_core::Error::unsupported("crashing the server"))
-        }
-
         /// Returns the names of the laws that the store is known to break, each with an explanation. They are reported as known
         /// failures, never as held, and do not fail the tests. List them in the store's documentation too.
         fn known_failures(&self) -> &'static [(&'static str, &'static str)] {

@@ -56,19 +56,17 @@ impl<const NAMING: u8> External<NAMING> {
 }
 
 impl<const NAMING: u8> Exceptions for External<NAMING> {
-    fn crash_server() -> Result<()> {
-        if NAMING == CRASHING { Ok(()) } else { Err(d_engine_core::Error::unsupported("crashing")) }
-    }
-
     fn server_control() -> Option<Box<dyn ServerControl>> {
-        (NAMING == ON_A_DISK).then(|| Box::new(Disk) as _)
+        matches!(NAMING, CRASHING | ON_A_DISK).then(|| Box::new(Disk { can_lose_power: NAMING == ON_A_DISK }) as _)
     }
 }
 
 static DISK: Mutex<Option<Ext4>> = Mutex::new(None);
 
 /// A server that consists only of its disk.
-struct Disk;
+struct Disk {
+    can_lose_power: bool,
+}
 
 impl ServerControl for Disk {
     fn kill(&self) -> Result<()> {
@@ -80,6 +78,9 @@ impl ServerControl for Disk {
     }
 
     fn cut_power(&self) -> Result<()> {
+        if !self.can_lose_power {
+            return Err(d_engine_core::Error::unsupported("cutting the power"));
+        }
         DISK.lock().unwrap().as_mut().map_or(Ok(()), |disk| disk.cut().and_then(|()| disk.remount()))
     }
 }

@@ -8,7 +8,6 @@ use d_engine_core::Error;
 use super::KvStoreBuilder;
 use crate::crash::location::why_no_server;
 use crate::crash::redirect::BuilderIn;
-use crate::crash::subject::Subject;
 use crate::kv_store_test::SUITE;
 use crate::kv_store_test::subject::Kv;
 use crate::server::rig::{self, Opener, Rig, ServerLaw, no_builder};
@@ -28,7 +27,6 @@ async fn check_on_server<B: KvStoreBuilder>(builder: &B, law: ServerLaw<'_>) -> 
         suite: SUITE,
         methods: Method::OF_DATA.to_vec(),
         opener: &subject,
-        crash: &|| subject.crash_server(),
         control: builder.server_control(),
         options: builder.declared_options(),
         backend: builder.backend_under_test().map(|backend| backend.data),

@@ -9,7 +9,6 @@ use tempfile::TempDir;
 use super::StorageEngineBuilder;
 use crate::crash::location::{is_external, why_no_server};
 use crate::crash::redirect::BuilderIn;
-use crate::crash::subject::Subject;
 use crate::server::rig::{self, Opener, Rig, ServerLaw, no_builder};
 use crate::server::server_laws;
 use crate::server::store::{Method, Store};
@@ -36,7 +35,6 @@ async fn check_on_server<B: StorageEngineBuilder>(builder: &B, law: ServerLaw<'_
         suite: SUITE,
         methods,
         opener: &subject,
-        crash: &|| subject.crash_server(),
         control: builder.server_control(),
         options: builder.declared_options(),
         backend: builder.backend_under_test().map(|backend| backend.log),
