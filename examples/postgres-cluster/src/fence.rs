@@ -31,7 +31,7 @@ impl Fence {
     /// Takes the schema over from any other handle, such as that of a killed process or of a copy of the directory.
     pub(crate) fn claim(connection: &Connection, schema: Schema, dir: &Path) -> Result<Self> {
         let owner = random()?;
-        let commits = schema.claim(connection, owner, dir)?;
+        let commits = schema.claim(connection, owner)?;
         Ok(Self::new(schema, dir, owner, commits))
     }
 

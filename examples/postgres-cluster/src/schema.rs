@@ -70,16 +70,12 @@ impl Schema {
     }
 
     /// Makes `owner` the only handle that can use the schema, and returns the number of this commit.
-    pub(crate) fn claim(self, connection: &Connection, owner: i64, dir: &Path) -> Result<i64> {
+    pub(crate) fn claim(self, connection: &Connection, owner: i64) -> Result<i64> {
         let holds = |condition: String| {
             connection.query(&format!("SELECT WHERE {condition}"), &[]).map(|rows| !rows.is_empty())
         };
         connection.execute(BEGIN)?;
         self.check_exists(connection)?;
-        // Version 0.3.3 cannot be fenced, but holds this lock while it runs.
-        if !holds(format!("pg_try_advisory_xact_lock_shared({})", self.0))? {
-            return Err(Error::Locked { path: dir.display().to_string() });
-        }
         // A published table cannot be updated without a replica identity. Setting it at every start would wait for pg_dump.
         if holds(format!(
             "(SELECT relreplident = 'd' AND pg_has_role(relowner, 'USAGE') FROM pg_class

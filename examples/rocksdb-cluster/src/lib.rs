@@ -4,7 +4,6 @@ pub mod command;
 mod database;
 mod migration;
 mod reclaim;
-mod replica;
 mod transaction;
 mod view;
 
@@ -16,7 +15,6 @@ use d_engine::state_machine::{Bytes, CommandInfo, LogId, OnDisk, OnDiskState, Re
 use command::{Change, Query, Write};
 use database::{Database, META, record_key};
 pub use migration::migrate;
-pub use replica::{Documents, Replica};
 use transaction::Transaction;
 pub use view::View;
 

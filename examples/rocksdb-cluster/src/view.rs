@@ -13,10 +13,8 @@ const ITERATOR_BYTES_MAX: usize = 1 << 20;
 
 /// The state after one entry. Later writes and installed snapshots do not affect it. Its methods may block.
 pub struct View {
-    frozen: Arc<Frozen>,
+    frozen: Frozen,
     progress: Progress,
-    /// Whatever keeps the database's files in place, if the caller does not. It is dropped last.
-    _guard: Option<Box<dyn Send + Sync>>,
 }
 
 self_cell::self_cell! {
@@ -32,12 +30,7 @@ impl View {
     pub(crate) fn new(database: &Arc<Database>) -> Self {
         let progress = database.progress.read().unwrap_or_else(PoisonError::into_inner);
         let frozen = Frozen::new(Arc::clone(database), |database| database.db.snapshot());
-        Self { frozen: Arc::new(frozen), progress: *progress, _guard: None }
-    }
-
-    /// Returns the view behind `guard` as a value of its own.
-    pub(crate) fn owning(guard: impl std::ops::Deref<Target = Self> + Send + Sync + 'static) -> Self {
-        Self { frozen: Arc::clone(&guard.frozen), progress: guard.progress, _guard: Some(Box::new(guard)) }
+        Self { frozen, progress: *progress }
     }
 
     /// Returns the last entry that the view reflects.

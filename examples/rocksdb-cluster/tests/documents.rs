@@ -1,8 +1,9 @@
 //! What the laws cannot know: the index, retries, the sharing of files, and adoption.
 #![allow(clippy::unwrap_used, reason = "a test")]
 
-use d_engine::state_machine::{Bytes, Entry, EntryKind, Error, StateMachine};
-use documents::Documents;
+use d_engine::state_machine::{Bytes, Entry, EntryKind, Error, OnDiskHandle, StateMachine};
+use d_engine::{Node, NodeConfig};
+use documents::Store;
 use documents::command::Header;
 
 fn header(client: &str, sequence: u64, id: &str) -> Header {
@@ -18,7 +19,7 @@ async fn apply(documents: &dyn StateMachine, commands: &[Bytes]) -> Vec<Bytes> {
 #[tokio::test]
 async fn the_index_follows_the_documents() {
     let dir = tempfile::tempdir().unwrap();
-    let documents = Documents::open(dir.path()).unwrap();
+    let documents = documents::open::<2>(dir.path()).unwrap();
     apply(&documents, &["a", "ab", "b", "c"].map(|id| header(id, 1, id).put(r#"{"tags": ["red"]}"#))).await;
     let changes = [
         header("b", 2, "b").put(r#"{"tags": ["redder"]}"#),
@@ -42,13 +43,13 @@ async fn the_index_follows_the_documents() {
 #[tokio::test]
 async fn a_retry_does_not_undo_a_later_write() {
     let dir = tempfile::tempdir().unwrap();
-    let documents = Documents::open(dir.path()).unwrap();
+    let documents = documents::open::<2>(dir.path()).unwrap();
     let put = || header("one", 1, "a").put("{}");
     let responses = apply(&documents, &[put(), header("other", 1, "a").delete(), put()]).await;
     assert_eq!(responses, ["created", "deleted", "created"]);
     let responses = apply(&documents, &[put(), header("one", 2, "a").delete(), put()]).await;
     assert_eq!(responses, ["created", "absent", "superseded"]);
-    assert_eq!(documents.view().get("a").unwrap(), None);
+    assert_eq!(documents.view().unwrap().get("a").unwrap(), None);
 }
 
 #[tokio::test]
@@ -66,11 +67,11 @@ async fn version_1_stops_at_a_renaming_and_version_2_continues_there() {
     old.flush().unwrap();
     drop(old);
 
-    let new = Documents::open(dir.path()).unwrap();
+    let new = documents::open::<2>(dir.path()).unwrap();
     assert_eq!(new.describe_command(&rename).unwrap().version, 2);
     let commands = [rename.clone(), rename, header("a", 3, "a").rename("c"), header("a", 4, "b").rename("b")];
     assert_eq!(apply(&new, &commands).await, ["renamed", "renamed", "absent", "renamed"]);
-    let view = new.view();
+    let view = new.view().unwrap();
     assert_eq!((view.count(), view.get("a").unwrap()), (1, None));
     assert_eq!(view.find("was a", "", 9).unwrap(), ["b"]);
     assert_eq!(view.find("was b", "", 9).unwrap(), [""; 0]);
@@ -79,7 +80,7 @@ async fn version_1_stops_at_a_renaming_and_version_2_continues_there() {
 #[test]
 fn malformed_documents_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
-    let documents = Documents::open(dir.path()).unwrap();
+    let documents = documents::open::<2>(dir.path()).unwrap();
     for document in ["", "[]", "{", r#"{"tags": 1}"#, r#"{"tags": [""]}"#, r#"{"tags": ["a\u0000b"]}"#] {
         assert!(documents.describe_command(&header("one", 1, "a").put(document)).is_err(), "{document}");
     }
@@ -91,13 +92,13 @@ async fn a_snapshot_shares_its_tables_with_both_databases() {
     use std::os::unix::fs::MetadataExt as _;
 
     let dir = tempfile::tempdir().unwrap();
-    let [source, target] = ["source", "target"].map(|name| Documents::open(&dir.path().join(name)).unwrap());
+    let [source, target] = ["source", "target"].map(|name| documents::open::<2>(&dir.path().join(name)).unwrap());
     apply(&source, &[header("one", 1, "a").put("{}")]).await;
     let mut metadata = d_engine::state_machine::SnapshotMetadata::default();
     metadata.checksum = source.generate_snapshot_data(dir.path().into(), source.last_applied()).await.unwrap();
     assert!(target.apply_snapshot_from_file(&metadata, dir.path().into()).await.is_err(), "the entry differs");
     metadata.last_included = source.last_applied();
-    let earlier = target.view();
+    let earlier = target.view().unwrap();
     target.apply_snapshot_from_file(&metadata, dir.path().into()).await.unwrap();
 
     let files = dir.path().join("db").read_dir().unwrap().map(|file| file.unwrap().path());
@@ -112,7 +113,7 @@ async fn a_snapshot_shares_its_tables_with_both_databases() {
 #[tokio::test]
 async fn reclaiming_drops_the_deleted_documents_from_the_tables() {
     let dir = tempfile::tempdir().unwrap();
-    let documents = Documents::open(dir.path()).unwrap();
+    let documents = documents::open::<2>(dir.path()).unwrap();
     let table_bytes = || {
         let files = dir.path().join("d-engine.gen-1").read_dir().unwrap().map(|file| file.unwrap().path());
         let tables = files.filter(|file| file.extension() == Some("sst".as_ref()));
@@ -131,13 +132,13 @@ async fn reclaiming_drops_the_deleted_documents_from_the_tables() {
     assert!(table_bytes() >= full, "it was cancelled");
     documents.reclaim_space(&|| false).unwrap();
     assert!(table_bytes() < full / 10 * 6, "{} of {full} bytes", table_bytes());
-    assert_eq!(documents.view().find("red", "", 100).unwrap().len(), 32);
+    assert_eq!(documents.view().unwrap().find("red", "", 100).unwrap().len(), 32);
 }
 
 #[tokio::test]
 async fn a_long_scan_reads_every_pair_once() {
     let dir = tempfile::tempdir().unwrap();
-    let documents = Documents::open(dir.path()).unwrap();
+    let documents = documents::open::<2>(dir.path()).unwrap();
     let document = format!(r#"{{"text": "{}"}}"#, "x".repeat(600 << 10));
     apply(&documents, &["a", "ab", "b", "c", "d"].map(|id| header(id, 1, id).put(&document))).await;
     let mut large = 0;
@@ -156,7 +157,7 @@ async fn the_command_line_adopts_an_existing_database() {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_rocksdb-cluster"));
         command.args(["adopt", "--advertise", "127.0.0.1:9081", "--data"]).arg(dir.path()).output().unwrap()
     };
-    let documents = Documents::open(&dir.path().join("state")).unwrap();
+    let documents = documents::open::<2>(&dir.path().join("state")).unwrap();
     apply(&documents, &["a", "b"].map(|id| header(id, 1, id).put("{}"))).await;
     documents.flush().unwrap();
     assert!(!adopt().status.success(), "the database is in use");
@@ -164,7 +165,9 @@ async fn the_command_line_adopts_an_existing_database() {
     let adopted = adopt();
     assert!(adopted.status.success(), "{adopted:?}");
     assert!(String::from_utf8_lossy(&adopted.stderr).contains("no other copy"));
-    let replica = documents::Replica::start(d_engine::NodeConfig::new(1, dir.path())).await.unwrap();
-    replica.node.wait_ready(std::time::Duration::from_secs(60)).await.unwrap();
-    assert_eq!((replica.node.status().purged, replica.documents.view().count()), (2, 2));
+    let documents = OnDiskHandle::<Store>::new();
+    let node = Node::builder(NodeConfig::new(1, dir.path())).open_state_machine(documents.opener());
+    let node = node.start().await.unwrap();
+    node.wait_ready(std::time::Duration::from_secs(60)).await.unwrap();
+    assert_eq!((node.status().purged, documents.read(|view| Ok(view.count())).unwrap()), (2, 2));
 }

@@ -6,9 +6,10 @@ use std::fs::File;
 use std::io::Write as _;
 use std::time::Duration;
 
+use d_engine::state_machine::OnDiskHandle;
 use d_engine::{Bytes, ClientError, Node, NodeConfig};
 use d_engine_test_suite::{FileSystem, LoopDisk};
-use documents::Replica;
+use documents::Store;
 use documents::command::Header;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use tokio::time::{sleep, timeout};
@@ -37,7 +38,9 @@ async fn deleting_every_other_document_makes_room_although_a_checkpoint_links_th
         // Written to the stream itself, because the test harness hides what passing tests print.
         Err(why) => return drop(writeln!(std::io::stderr(), "full disk: not checked, {why}")),
     };
-    let Replica { node, documents } = Replica::start(NodeConfig::for_dir(disk.dir())).await.unwrap();
+    let documents = OnDiskHandle::<Store>::new();
+    let node = Node::builder(NodeConfig::for_dir(disk.dir())).open_state_machine(documents.opener());
+    let node = node.start().await.unwrap();
     let mut random = fastrand::Rng::with_seed(1);
     let text: String = std::iter::repeat_with(|| random.alphanumeric()).take(256 << 10).collect();
     for id in 0..DOCUMENTS {
@@ -58,6 +61,9 @@ async fn deleting_every_other_document_makes_room_although_a_checkpoint_links_th
         until(&node, header(id, 2).delete(), |result| result.is_ok_and(|response| response == "deleted")).await;
     }
     until(&node, put, |result| result.is_ok()).await;
-    assert!((0..DOCUMENTS).all(|id| documents.view().get(format!("{id:04}")).unwrap().is_some() == (id % 2 == 1)));
+    assert!(
+        (0..DOCUMENTS)
+            .all(|id| documents.read(|view| view.get(format!("{id:04}"))).unwrap().is_some() == (id % 2 == 1))
+    );
     node.shutdown().await.unwrap();
 }
