@@ -51,7 +51,7 @@ cp "$CHECKOUT/Cargo.lock" .
 cargo run
 
 new_user from-packages
-echo 'd-engine = { version = "0.3", features = ["prometheus"] }' >>Cargo.toml
+echo 'd-engine = { version = "0.4", features = ["prometheus"] }' >>Cargo.toml
 for adaptor in my-adaptor my-postgres; do
     echo "$adaptor = \"0.1\"" >>Cargo.toml
     printf '[patch.crates-io.%s]\npath = "%s"\n' "$adaptor" "$here/$adaptor-0.1.0" >>../registry.toml
