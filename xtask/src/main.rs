@@ -19,6 +19,7 @@ mod checkout;
 mod clients;
 mod codegen;
 mod dist;
+mod documented;
 mod etcd;
 mod features;
 mod fuzz;
@@ -130,7 +131,9 @@ enum Task {
     #[command(disable_help_flag = true)]
     /// Upgrades a cluster of the last release node by node to the debug build of the binary and back, under load, and checks every response
     Upgrade(Forwarded),
-    /// Compares the public API of the libraries with that of the last release, using cargo-semver-checks
+    /// Builds the last release's manual, examples and template against today's crates, after applying the upgrade steps
+    Documented,
+    /// Lists the breaks of the last release's public API with cargo-semver-checks; each needs a step in the changelog
     Semver {
         /// Only these crates
         crates: Vec<String>,
@@ -203,6 +206,7 @@ fn run_task() -> Result<(), Failed> {
         Task::Package(arguments) => package::package(&arguments),
         Task::Dist(arguments) => dist::dist(&arguments),
         Task::Upgrade(Forwarded { arguments }) => upgrade::upgrade(&arguments),
+        Task::Documented => documented::check(),
         Task::Semver { crates } => semver::check(&crates),
         Task::Chaos(Forwarded { arguments }) => chaos("chaos", &arguments),
         Task::BadTraffic(Forwarded { arguments }) => bad_traffic(arguments),

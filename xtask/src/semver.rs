@@ -2,10 +2,11 @@
 //!
 //! The tool would compile the dependencies again for each crate and version, so this module generates the rustdoc JSON itself.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{fs, io};
 
+use crate::package::empty;
 use crate::upgrade::{RELEASED, export};
 use crate::{Failed, cargo_command, installed, root, run, target};
 
@@ -37,27 +38,27 @@ const RUSTDOC_FLAGS: &str =
 /// Checks the named crates, or all libraries if `only` is empty.
 pub(crate) fn check(only: &[String]) -> Result<(), Failed> {
     let program = installed("cargo-semver-checks")
-        .ok_or_else(|| "cargo-semver-checks is not installed; run .ci/install soak".to_owned())?;
+        .ok_or_else(|| "cargo-semver-checks is not installed; run .ci/install semver".to_owned())?;
     if let Some(unknown) = only.iter().find(|name| LIBRARIES.iter().all(|(known, _)| known != name)) {
         return Err(Failed::Because(format!("{unknown} is not one of the libraries in xtask/src/semver.rs")));
     }
     let is_selected = |(name, _): &(&str, &str)| only.is_empty() || only.iter().any(|selected| selected == name);
     let libraries: Vec<_> = LIBRARIES.iter().copied().filter(is_selected).collect();
 
-    // Both sides share one target directory, for the sake of their dependencies. Each is written just before it is built, so that
-    // cargo sees fresh files and does not reuse the other side's crates if the versions are equal.
-    let (place, commit) = (target()?.join("semver"), RELEASED);
-    let (released, current) = (place.join("released"), place.join("current"));
-    export(commit, &released)?;
-    document(&released, &libraries, &place)?;
-    copy_unhidden(&current).map_err(|error| format!("could not copy the sources to {}: {error}", current.display()))?;
-    document(&current, &libraries, &place)?;
+    // Both sides share one target directory, for the sake of their dependencies.
+    let place = target()?.join("semver");
+    let sources = place.join("sources");
+    let released = place.join("released");
+    let current = place.join("current");
+    export(RELEASED, &sources)?;
+    document(&sources, &libraries, &place, &released)?;
+    document(root(), &libraries, &place, &current)?;
 
     let mut broken = Vec::new();
     for (name, _) in libraries {
-        println!("comparing {name} with {}", &commit[..7]);
+        println!("comparing {name} with {}", &RELEASED[..7]);
         let mut command = Command::new(&program);
-        // No version may break a released program, whatever its number.
+        // Reports the breaks even if the version number allows them.
         command.args(["semver-checks", "--release-type=minor"]);
         command.arg("--baseline-rustdoc").arg(json(&released, name)).arg("--current-rustdoc").arg(json(&current, name));
         if run("cargo-semver-checks", &mut command).is_err() {
@@ -66,43 +67,19 @@ pub(crate) fn check(only: &[String]) -> Result<(), Failed> {
     }
     match broken.is_empty() {
         true => Ok(()),
-        false => Err(Failed::Because(format!("cargo-semver-checks failed for {}", broken.join(", ")))),
-    }
-}
-
-/// Replaces `copy` with the working tree, without its `#[doc(hidden)]` attributes.
-///
-/// The tool treats a hidden item as removed, whereas d-engine hides a superseded name and keeps it working. Without the attribute, such
-/// an item is compared like any other. Items that were already hidden in the release are not compared.
-fn copy_unhidden(copy: &Path) -> io::Result<()> {
-    if copy.exists() {
-        fs::remove_dir_all(copy)?;
-    }
-    let arguments = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
-    let listed = Command::new("git").args(arguments).current_dir(root()).output()?;
-    if !listed.status.success() {
-        return Err(io::Error::other(format!("git ls-files ended with {}", listed.status)));
-    }
-    // Git also lists a deleted file until the deletion is staged.
-    for name in String::from_utf8_lossy(&listed.stdout).split('\0').filter(|name| root().join(name).is_file()) {
-        let (from, to) = (root().join(name), copy.join(name));
-        fs::create_dir_all(to.parent().unwrap_or(copy))?;
-        match name.ends_with(".rs") {
-            true => fs::write(to, fs::read_to_string(from)?.replace("#[doc(hidden)]", ""))?,
-            false => fs::write(to, fs::read(from)?)?,
+        false => {
+            Err(Failed::Because(format!("check that the changelog has a step for each break of {}", broken.join(", "))))
         }
     }
-    Ok(())
 }
 
-/// Writes the rustdoc JSON of each library into the root of `workspace`.
-fn document(workspace: &Path, libraries: &[(&str, &str)], target: &Path) -> Result<(), Failed> {
+/// Writes the rustdoc JSON of each library of `workspace` into the directory `to`.
+fn document(workspace: &Path, libraries: &[(&str, &str)], target: &Path, to: &Path) -> Result<(), Failed> {
+    empty(to)?;
     let mut cargo = cargo_command();
     cargo.args(["doc", "--quiet", "--locked", "--no-deps", "--lib", "--target-dir"]).arg(target).current_dir(workspace);
     // JSON output is unstable; the variable allows it on a stable toolchain.
     cargo.env("RUSTC_BOOTSTRAP", "1").env("RUSTDOCFLAGS", RUSTDOC_FLAGS);
-    // Items that are no longer hidden may lack documentation.
-    cargo.env("RUSTFLAGS", "--cap-lints=allow");
     for (name, features) in libraries {
         cargo.args(["-p", name]);
         cargo.args(features.split_terminator(',').map(|feature| format!("--features={name}/{feature}")));
@@ -110,7 +87,7 @@ fn document(workspace: &Path, libraries: &[(&str, &str)], target: &Path) -> Resu
     run("cargo doc", &mut cargo)?;
     for (name, _) in libraries {
         let written = json(&target.join("doc"), name);
-        fs::rename(&written, json(workspace, name))
+        fs::rename(&written, json(to, name))
             .map_err(|error| format!("could not move {}: {error}", written.display()))?;
     }
     Ok(())

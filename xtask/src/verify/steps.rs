@@ -306,7 +306,8 @@ pub(super) const STEPS: &[Step] = &[
     ),
     built(Soak, "upgrade", "rolling upgrade under load from the last release, and back", Xtask("upgrade --json"))
         .with(HISTORY),
-    step(Soak, "semver", "cargo-semver-checks finds no break of the last release's API", Xtask("semver")).with(SEMVER),
+    step(Soak, "documented", "the last release's manual, examples and template still build", Xtask("documented"))
+        .with(HISTORY),
     step(Soak, "fuzz", "libFuzzer runs every fuzz target for 8 seconds", Xtask("fuzz --seconds 8 --seed {1+1r}"))
         .with(CXX),
     step(Packages, "deny", "the dependencies follow the licence, ban and source rules in deny.toml", Xtask("deny"))
@@ -770,10 +771,6 @@ const NAMESPACES: Tool = Tool {
     is_present: dist::check::can_run,
 };
 const HISTORY: Tool = Tool { name: "the full git history", is_present: upgrade::is_in_history };
-const SEMVER: Tool = Tool {
-    name: "cargo-semver-checks and the full git history",
-    is_present: || installed("cargo-semver-checks").is_some() && upgrade::is_in_history(),
-};
 const CARGO_MUTANTS: Tool = Tool { name: "cargo-mutants", is_present: || crate::adaptor_mutants::program().is_some() };
 const WINE: Tool = Tool { name: "root, Wine and a compiler for Windows", is_present: windows::is_ready };
 const OLD_RUST: Tool = Tool { name: "the minimum Rust versions", is_present: msrv::is_ready };
