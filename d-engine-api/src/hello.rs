@@ -1,7 +1,9 @@
 //! The Hello handshake, which two nodes exchange and compare before any other message.
 
-/// Protocol versions that this build speaks with its peers.
-pub const PROTOCOL_VERSIONS: std::ops::RangeInclusive<u32> = 1..=1;
+use d_engine_core::command::BASE_FEATURE_LEVEL;
+
+/// Protocol versions that this build speaks with its peers. Version 2 starts with d-engine 0.4.0, and has the frames of version 1.
+pub const PROTOCOL_VERSIONS: std::ops::RangeInclusive<u32> = 1..=2;
 
 /// The identity of a node, and what it supports.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,12 +34,13 @@ pub struct Hello {
 }
 
 impl Hello {
-    /// The Hello of a node that belongs to no cluster yet, with this build's protocol versions and zeros elsewhere.
+    /// The Hello of a node that belongs to no cluster yet, with this build's protocol versions, the base feature level, and zeros
+    /// elsewhere.
     pub fn new(node: u64, incarnation: u128) -> Self {
         Self {
             protocol_min: *PROTOCOL_VERSIONS.start(),
             protocol_max: *PROTOCOL_VERSIONS.end(),
-            feature_level: 0,
+            feature_level: BASE_FEATURE_LEVEL,
             cluster: 0,
             group: 0,
             node,
@@ -87,7 +90,13 @@ impl Hello {
                 remote.protocol_min, remote.protocol_max, local.protocol_min, local.protocol_max
             ));
         }
-        // Election timeout and clock drift may differ: the cluster's settings define how long a leader is protected.
+        if remote.feature_level < BASE_FEATURE_LEVEL {
+            return Some(format!(
+                "node {there} has feature level {}, but node {here} requires level {BASE_FEATURE_LEVEL}; upgrade every \
+                 member to d-engine 0.3.6 first, or stop all members and start them on the new version",
+                remote.feature_level
+            ));
+        }
         None
     }
 }
@@ -109,6 +118,16 @@ mod tests {
     }
 
     #[test]
+    fn the_previous_release_and_a_later_one_are_compatible_in_both_directions() {
+        let previous = Hello { protocol_min: 1, protocol_max: 1, feature_level: 4, ..hello(2) };
+        let later = Hello { protocol_min: 2, protocol_max: 3, feature_level: 5, ..hello(2) };
+        for other in [previous, later] {
+            assert_eq!(other.objection(&hello(1)), None);
+            assert_eq!(hello(1).objection(&other), None);
+        }
+    }
+
+    #[test]
     fn every_refusal_names_its_cause() {
         let refusals = [
             (Hello { node: 0, ..hello(2) }, "invalid node id (0)"),
@@ -117,6 +136,8 @@ mod tests {
             (Hello { cluster: 8, ..hello(2) }, "belongs to cluster"),
             (Hello { group: 1, ..hello(2) }, "group 1"),
             (Hello { protocol_min: 5, protocol_max: 6, ..hello(2) }, "versions 5 to 6"),
+            (Hello { feature_level: 3, ..hello(2) }, "node 2 has feature level 3"),
+            (Hello { feature_level: 1, ..hello(2) }, "upgrade every member to d-engine 0.3.6 first, or stop all"),
         ];
         for (remote, text) in refusals {
             let why = remote.objection(&hello(1)).unwrap();

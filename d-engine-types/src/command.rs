@@ -42,6 +42,9 @@ pub use span::KeySpan;
 pub use txn::{KvCompare, KvTest, KvTxn, Relation};
 pub use watch::{KvChange, KvWatch, WatchEnd, WatchMessage};
 
+/// The [feature level](KvCommand::feature_level) that every member has, because the handshake refuses a peer with a lower one.
+#[doc(hidden)]
+pub const BASE_FEATURE_LEVEL: u32 = 4;
 /// The maximum key length, in bytes. All replicas must enforce the same limit, so it is not configurable.
 pub const MAX_KEY_LEN: usize = 64 * 1024;
 /// The default limit on the comparisons in a transaction, and on the operations in each of its branches. A larger transaction

@@ -201,6 +201,7 @@ async fn incompatible_peers_are_refused_by_name() {
         (Hello { cluster: 0xbad, ..facts(2) }, "belongs to cluster"),
         (facts(3), "tried to connect to node 2 but reached node 3"),
         (Hello { protocol_min: 7, protocol_max: 8, ..facts(2) }, "supports protocol versions"),
+        (Hello { feature_level: 3, ..facts(2) }, "upgrade every member to d-engine 0.3.6 first"),
         (Hello { incarnation: 5, ..facts(1) }, "two nodes claim the id 1"),
         (facts(1), "connected to itself"),
     ];
