@@ -92,7 +92,7 @@ impl AccessToken {
         vec![AccessSecret::of_token(&self.text)]
     }
 
-    /// Returns the change that makes this the user's token. It requires feature level 3 only if `ttl` or `overlap` is set.
+    /// Returns the change that makes this the user's token.
     #[doc(hidden)]
     pub fn rotation(&self, ttl: Option<Duration>, overlap: Duration) -> AccessChange {
         let user = self.user.clone();
@@ -149,11 +149,8 @@ impl KeyValue {
     ///
     /// From then on, every client request requires a token. It is safe to retry with the same token.
     ///
-    /// Upgrade every member to a version with access control first. The request is rejected if a member is known to be
-    /// older; an older member that receives the command anyway stops.
-    ///
     /// # Errors
-    /// `Rejected` with `AlreadyOn`, or with `Unsupported` if a member runs an older version.
+    /// `Rejected` with `AlreadyOn`.
     pub async fn access_on(&self, admin: &AccessToken) -> Result<()> {
         let user = admin.user().to_owned();
         self.change_access(AccessChange::On { user, secrets: admin.secrets() }).await.map(drop)
@@ -222,8 +219,7 @@ impl KeyValue {
     /// `overlap`. Both durations are added to this machine's system time, and each node compares the result with its own.
     ///
     /// # Errors
-    /// `Rejected` with `UserNotFound`, with `TooMany` if more than 8 tokens would be valid, or with `Unsupported` if `ttl` or
-    /// `overlap` is set and a member is not known to support feature level 3.
+    /// `Rejected` with `UserNotFound`, or with `TooMany` if more than 8 tokens would be valid.
     pub async fn access_rotate(&self, token: &AccessToken, ttl: Option<Duration>, overlap: Duration) -> Result<()> {
         self.change_access(token.rotation(ttl, overlap)).await.map(drop)
     }

@@ -109,9 +109,6 @@ impl KeyValue {
     /// With `Some(duration)`, revisions from now on are kept for that long, so that they can be read and watches can
     /// start from them. They are compacted earlier if history exceeds its size limit. A duration of zero keeps them until
     /// you call [`compact`](KeyValue::compact). `None` turns history off and discards it.
-    ///
-    /// Upgrade every member to a version with history first. The request is rejected if a member is known to be older;
-    /// an older member that receives the command anyway stops.
     pub async fn keep_history(&self, keep: Option<Duration>) -> Result<History> {
         self.change_history(KvCommand::HistoryLimit { keep_ms: keep.map(milliseconds) }).await
     }

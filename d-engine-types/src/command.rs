@@ -47,8 +47,7 @@ pub use watch::{KvChange, KvWatch, WatchEnd, WatchMessage};
 pub const BASE_FEATURE_LEVEL: u32 = 4;
 /// The maximum key length, in bytes. All replicas must enforce the same limit, so it is not configurable.
 pub const MAX_KEY_LEN: usize = 64 * 1024;
-/// The default limit on the comparisons in a transaction, and on the operations in each of its branches. A larger transaction
-/// requires [feature level](KvCommand::feature_level) 3.
+/// The default limit on the comparisons in a transaction, and on the operations in each of its branches.
 pub const MAX_TXN_OPS: usize = 128;
 /// The maximum nesting depth of transactions, counting the outermost one.
 pub const MAX_TXN_DEPTH: usize = 16;
@@ -139,15 +138,13 @@ pub enum KvCommand {
     },
     /// Changes the access control settings.
     Access(AccessChange),
-    /// Sets how long history is kept, both for reads at past revisions and for watches that start in the past. Requires a
-    /// [feature level](KvCommand::feature_level) that includes this command.
+    /// Sets how long history is kept, both for reads at past revisions and for watches that start in the past.
     HistoryLimit {
         /// The retention time in milliseconds, measured by the leader's clock. 0 keeps history until a
         /// [`Compact`](KvCommand::Compact), and `None` turns history off.
         keep_ms: Option<u64>,
     },
-    /// Discards the history before a revision. That revision itself stays readable. Requires a
-    /// [feature level](KvCommand::feature_level) that includes this command.
+    /// Discards the history before a revision. That revision itself stays readable.
     Compact {
         /// The revision.
         revision: u64,
@@ -388,18 +385,6 @@ impl KvCommand {
     /// the command.
     pub fn feature_level(&self) -> u32 {
         match self {
-            Self::Access(change) => change.feature_level(),
-            Self::SessionOpenAs { .. } | Self::HistoryLimit { .. } | Self::Compact { .. } | Self::Advertise { .. } => 2,
-            Self::DeleteRange(delete) => 1 + u32::from(delete.may_overlap),
-            Self::AppInstall { .. } | Self::AppCall { .. } | Self::AppFire { .. } => 3,
-            Self::Restored | Self::Jump { .. } => 3,
-            Self::AppSubmit { .. }
-            | Self::AppEdit { .. }
-            | Self::AppPlace { .. }
-            | Self::AppMigrate { .. }
-            | Self::AppEffects { .. } => 4,
-            Self::Txn(txn) if txn.is_of_level_3() => 3,
-            Self::Txn(txn) => 1 + u32::from(txn.is_of_level_2()),
             Self::Put { .. }
             | Self::Delete { .. }
             | Self::Cas { .. }
@@ -411,7 +396,24 @@ impl KvCommand {
             | Self::LeaseCheckpoint { .. }
             | Self::SessionOpen
             | Self::SessionClose { .. }
-            | Self::SessionLimit { .. } => 1,
+            | Self::SessionLimit { .. }
+            | Self::SessionOpenAs { .. }
+            | Self::DeleteRange(_)
+            | Self::Txn(_)
+            | Self::Access(_)
+            | Self::HistoryLimit { .. }
+            | Self::Compact { .. }
+            | Self::Advertise { .. }
+            | Self::Restored
+            | Self::Jump { .. }
+            | Self::AppInstall { .. }
+            | Self::AppCall { .. }
+            | Self::AppFire { .. }
+            | Self::AppSubmit { .. }
+            | Self::AppEdit { .. }
+            | Self::AppPlace { .. }
+            | Self::AppMigrate { .. }
+            | Self::AppEffects { .. } => BASE_FEATURE_LEVEL,
         }
     }
 }

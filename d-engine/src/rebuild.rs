@@ -46,7 +46,7 @@ pub use restore::{NewCluster, Restore, restore};
 /// The old cluster may have continued after the state was saved. If the new one reuses its revisions, fencing tokens repeat and watches
 /// miss changes without an error. [`Jump`](Revisions::Jump) and [`Bump`](Revisions::Bump) prevent that: they move the revision, lease ids,
 /// session ids and an application's event numbers forward, compact all earlier revisions, and remove the etcd URLs of the old members.
-/// Keys keep their revisions and versions. Versions below feature level 3 cannot join such a cluster.
+/// Keys keep their revisions and versions.
 ///
 /// This has no effect on a state machine other than the key-value store, or on a wrapper that does not implement
 /// [`wrapped`](StateMachine::wrapped).

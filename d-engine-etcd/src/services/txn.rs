@@ -1,6 +1,6 @@
 //! KV.Txn, executed as one command. Large ranges, and ranges at a past revision, are read from history.
 
-use d_engine::command::{KeySpan, KvCompare, KvRange, KvTest, KvTxn, MAX_TXN_OPS};
+use d_engine::command::{KeySpan, KvCompare, KvRange, KvTest, KvTxn};
 use d_engine::{KvCommand, KvOp, KvOpResult, KvOutcome, Relation};
 use futures_util::future::BoxFuture;
 use prost::Message as _;
@@ -97,8 +97,7 @@ fn flatten<'a>(operations: &'a mut [RequestOp], found: &mut Vec<&'a mut Request>
 fn transaction<'a>(request: &'a TxnRequest, room: usize, past: &mut Vec<&'a RangeRequest>) -> Result<KvTxn> {
     let longest = request.compare.len().max(request.success.len()).max(request.failure.len());
     let room = room.checked_sub(longest).ok_or(errors::TOO_MANY_OPERATIONS)?;
-    let mut compares = request.compare.iter().map(compare).collect::<Result<_>>()?;
-    avoid_signed_leases(&mut compares);
+    let compares = request.compare.iter().map(compare).collect::<Result<_>>()?;
     let mut list = |list: &'a [RequestOp]| list.iter().map(|op| operation(op, room, past)).collect::<Result<_>>();
     Ok(KvTxn::new(compares, list(&request.success)?, list(&request.failure)?))
 }
@@ -153,25 +152,6 @@ fn compare(compare: &Compare) -> Result<KvCompare> {
         true => KvCompare::new(compare.key.clone(), test),
         false => KvCompare::each(span(&compare.key, &compare.range_end), test),
     })
-}
-
-/// Replaces signed comparisons of lease ids with equivalent unsigned ones where possible. A signed one requires feature level 3,
-/// so it fails during an upgrade and prevents a rollback.
-fn avoid_signed_leases(compares: &mut Vec<KvCompare>) {
-    const FIRST_NEGATIVE: u64 = i64::MIN.cast_unsigned();
-    for position in 0..compares.len() {
-        let KvTest::SignedLease(relation, id) = compares[position].test else { continue };
-        match relation {
-            Relation::Equal | Relation::NotEqual => {}
-            Relation::Greater if id < FIRST_NEGATIVE && compares.len() < MAX_TXN_OPS => {
-                let mut is_not_negative = compares[position].clone();
-                is_not_negative.test = KvTest::Lease(Relation::Less, FIRST_NEGATIVE);
-                compares.push(is_not_negative);
-            }
-            Relation::Greater | Relation::Less => continue,
-        }
-        compares[position].test = KvTest::Lease(relation, id);
-    }
 }
 
 /// A missing key has revision 0 in both systems, an existing one is 1 higher in etcd. So no key has etcd's revision 1.
@@ -295,24 +275,6 @@ impl Responder<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_some_orderings_of_lease_ids_require_feature_level_3() {
-        use CompareResult::{Equal, Greater, Less, NotEqual};
-        for (result, id, level) in [(Equal, -3, 1), (NotEqual, 0, 1), (Greater, 0, 1), (Greater, -3, 3), (Less, 5, 3)] {
-            let compare = vec![Compare {
-                key: "a".into(),
-                result: result.into(),
-                target: CompareTarget::Lease.into(),
-                target_union: Some(TargetUnion::Lease(id)),
-                ..Compare::default()
-            }];
-            let request = TxnRequest { compare, ..TxnRequest::default() };
-            let command = KvCommand::Txn(transaction(&request, MAX_TXN_OPS, &mut Vec::new()).unwrap());
-            assert_eq!(command.feature_level(), level, "{result:?} {id}");
-            assert_eq!(KvCommand::decode(&command.encode()).unwrap(), command);
-        }
-    }
 
     #[test]
     fn comparisons_of_revisions_hold_exactly_where_they_do_in_etcd() {

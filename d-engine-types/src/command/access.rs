@@ -91,7 +91,7 @@ pub enum AccessChange {
         /// The change.
         change: RoleChange,
     },
-    /// Gives a user a new secret, and makes the existing ones expire after an overlap. Requires feature level 3.
+    /// Gives a user a new secret, and makes the existing ones expire after an overlap.
     RotateSecret {
         /// The user.
         user: String,
@@ -104,7 +104,7 @@ pub enum AccessChange {
     },
 }
 
-// A node at feature level 2 would reject an extended name and continue with a different state. The flag makes it stop instead.
+// The flag is part of the replicated bytes, so it cannot be dropped.
 codec! { enum AccessChange "{}: access control change of kind" flag 0x80 if has_extended_name {
     1 = On { user, secrets },
     2 = Off,
@@ -136,20 +136,10 @@ impl AccessChange {
         }
     }
 
-    pub(super) fn feature_level(&self) -> u32 {
-        let is_of_level_3 = match self {
-            Self::RotateSecret { .. } => true,
-            Self::Grant { rights, .. } | Self::Revoke { rights, .. } => rights.backup || rights.monitor,
-            _ => false,
-        };
-        if is_of_level_3 || self.has_extended_name() || self.has_expiring_secret() { 3 } else { 2 }
-    }
-
-    /// Returns whether the change withdraws a credential or a permission. Such a change must be possible while a member is down.
+    /// Returns whether the change withdraws a credential or a permission.
     pub fn is_revocation(&self) -> bool {
         match self {
-            Self::Remove { .. } | Self::Revoke { .. } => true,
-            Self::SetSecrets { .. } => !self.has_expiring_secret(),
+            Self::Remove { .. } | Self::Revoke { .. } | Self::SetSecrets { .. } => true,
             Self::Role { change, .. } => {
                 matches!(change, RoleChange::Remove | RoleChange::Revoke(_) | RoleChange::Unassign(_))
             }
@@ -157,13 +147,9 @@ impl AccessChange {
         }
     }
 
-    /// Whether a name is valid only from feature level 3.
+    /// Whether a name is not [plain](name::is_plain), which the encoding flags.
     fn has_extended_name(&self) -> bool {
         !self.names().all(name::is_plain)
-    }
-
-    fn has_expiring_secret(&self) -> bool {
-        self.secrets().iter().any(|secret| secret.expires_at_ms().is_some())
     }
 
     /// Returns the names of the user and the role that the change refers to.
@@ -206,9 +192,9 @@ pub struct AccessRights {
     pub admin: bool,
     /// Permissions on key ranges.
     pub grants: Vec<KeyGrant>,
-    /// Whether the user may download snapshots, which contain all keys. Requires feature level 3.
+    /// Whether the user may download snapshots, which contain all keys.
     pub backup: bool,
-    /// Whether the user may read the host diagnostics of nodes. Requires feature level 3.
+    /// Whether the user may read the host diagnostics of nodes.
     pub monitor: bool,
 }
 
@@ -425,23 +411,6 @@ mod tests {
         assert!(matches!(user.rotate_secret(token(9), 150, 10), Err(AccessError::TooMany { .. })));
         user.rotate_secret(token(9), 150, 0).unwrap();
         assert_eq!(user.secrets, [token(9)]);
-    }
-
-    #[test]
-    fn only_changes_that_level_2_cannot_apply_require_level_3() {
-        let level = |user: &str, rights, secret| {
-            AccessChange::Grant { user: user.into(), rights, secrets: vec![secret] }.feature_level()
-        };
-        let (none, token) = (AccessRights::none, || AccessSecret::of_token("t"));
-        assert_eq!(level(&"n".repeat(128), none().admin(), token()), 2);
-        assert_eq!(level("u", none().backup(), token()), 3);
-        assert_eq!(level("u", none().monitor(), token()), 3);
-        assert_eq!(level("u", none(), token().expiring_by(1)), 3);
-        for name in ["a b", "-x", "ä", &"n".repeat(129)] {
-            assert_eq!(level(name, none(), token()), 3, "{name}");
-            let assign = AccessChange::Role { role: "r".into(), change: RoleChange::Assign(name.into()) };
-            assert_eq!(assign.feature_level(), 3, "{name}");
-        }
     }
 
     #[test]

@@ -55,7 +55,7 @@ impl AppSubmission {
         Self { command: command.into(), ..Self::default() }
     }
 
-    /// Returns the request for the application `app`, at the lowest feature level that can express it.
+    /// Returns the request for the application `app`, in the shortest form that can express it.
     pub fn into_command(self, app: String) -> KvCommand {
         match self {
             Self { command, since: ..=1, key: None, caller: AppCaller::Anonymous } => {

@@ -118,7 +118,7 @@ pub struct KvDelete {
     /// Whether the outcome includes the deleted records.
     pub prev: bool,
     /// Whether this delete may overlap other deletes in the same transaction that also set this option. The first of them deletes
-    /// the shared keys. Requires a [feature level](super::KvCommand::feature_level) that includes this option.
+    /// the shared keys.
     pub may_overlap: bool,
 }
 
@@ -226,8 +226,7 @@ pub enum KvOp {
     Delete(KvDelete),
     /// Reads records, including the effects of earlier operations in the transaction.
     Range(KvRange),
-    /// A nested transaction. The comparisons at all levels are evaluated before anything is written. Requires a
-    /// [feature level](super::KvCommand::feature_level) that includes nested transactions.
+    /// A nested transaction. The comparisons at all levels are evaluated before anything is written.
     Txn(KvTxn),
 }
 

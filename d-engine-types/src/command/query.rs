@@ -40,8 +40,8 @@ pub enum KvQuery {
         /// Disjoint spans in ascending order.
         spans: Vec<KeySpan>,
     },
-    /// Reads the access control settings in the form that clients at feature level 2 can decode: without secrets, and without the
-    /// backup and monitor permissions.
+    /// Reads the access control settings without secrets, and without the backup and monitor permissions. A node asks its leader
+    /// this before it admits clients.
     Access,
     /// Reads the history retention time and the oldest readable revision.
     History,

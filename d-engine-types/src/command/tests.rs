@@ -103,17 +103,6 @@ fn unknown_options_of_a_query_are_unsupported() {
 }
 
 #[test]
-fn transactions_with_newer_parts_need_feature_level_2() {
-    let level = |compares, operation| KvCommand::Txn(KvTxn::new(compares, Vec::new(), vec![operation])).feature_level();
-    let delete = || KvDelete::new(KeySpan::ALL, false);
-    assert_eq!(level(vec![KvCompare::new("a", KvTest::Exists(true))], KvOp::Delete(delete())), 1);
-    assert_eq!(level(vec![KvCompare::each(KeySpan::ALL, KvTest::Exists(true))], KvOp::Delete(delete())), 2);
-    assert_eq!(level(Vec::new(), KvOp::Delete(delete().may_overlap())), 2);
-    assert_eq!(level(Vec::new(), KvOp::Txn(KvTxn::default())), 2);
-    assert_eq!(level(Vec::new(), KvOp::Range(KvRange { with_count: true, ..KvRange::default() })), 2);
-}
-
-#[test]
 fn rejections_say_what_is_allowed() {
     let text = KvReject::KeyTooLarge { len: 70_000, limit: 65_536 }.to_string();
     assert_eq!(text, "the key is 70000 bytes long; the maximum is 65536");

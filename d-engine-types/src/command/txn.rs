@@ -17,8 +17,8 @@ pub struct KvTxn {
     pub then: Vec<KvOp>,
     /// The operations to execute otherwise.
     pub otherwise: Vec<KvOp>,
-    /// It is [large](KvTxn::is_large), but was decoded without the mark. Versions below feature level 3 reject such a
-    /// transaction, so every replica must.
+    /// It is [large](KvTxn::is_large), but was decoded without the mark. Such a transaction was rejected when an old log
+    /// was written, so every replay must reject it too.
     lacks_mark: bool,
 }
 
@@ -31,7 +31,7 @@ pub struct KvCompare {
     /// What is compared.
     pub test: KvTest,
     /// If set, a range starting at `key` in which every existing key must pass the test. A range with no keys is treated like a
-    /// missing key. Requires a [feature level](super::KvCommand::feature_level) that includes range comparisons.
+    /// missing key.
     pub range: Option<Box<KeySpan>>,
 }
 
@@ -51,8 +51,7 @@ pub enum KvTest {
     Lease(Relation, u64),
     /// Whether it exists.
     Exists(bool),
-    /// Its lease, with both ids read as two's complement numbers, as etcd orders them. Requires
-    /// [feature level](super::KvCommand::feature_level) 3.
+    /// Its lease, with both ids read as two's complement numbers, as etcd orders them.
     SignedLease(Relation, u64),
 }
 
@@ -180,26 +179,6 @@ impl KvTxn {
         if self.is_large() && !self.lacks_mark { LARGE } else { &[] }
     }
 
-    /// Whether a part of it is unknown at feature level 2.
-    pub(super) fn is_of_level_3(&self) -> bool {
-        let is_new = |operation: &KvOp| matches!(operation, KvOp::Txn(txn) if txn.is_of_level_3());
-        self.is_large()
-            || self.compares.iter().any(|compare| matches!(compare.test, KvTest::SignedLease(..)))
-            || self.then.iter().chain(&self.otherwise).any(is_new)
-    }
-
-    /// Whether a part of it is unknown at feature level 1.
-    pub(super) fn is_of_level_2(&self) -> bool {
-        let is_new = |operation: &KvOp| match operation {
-            KvOp::Put(_) => false,
-            KvOp::Delete(delete) => delete.may_overlap,
-            KvOp::Range(range) => range.with_count || range.whole,
-            KvOp::Txn(_) => true,
-        };
-        self.compares.iter().any(|compare| compare.range.is_some())
-            || self.then.iter().chain(&self.otherwise).any(is_new)
-    }
-
     /// The limits of all parts, and that no key is written twice by one of the lists.
     pub(super) fn check(&self, max_value_len: usize, max_ops: usize) -> Result<(), KvReject> {
         self.check_parts(max_value_len, max_ops, MAX_TXN_DEPTH, None)
@@ -249,8 +228,8 @@ impl KvTxn {
     }
 }
 
-/// Precedes a transaction with more than [`MAX_TXN_OPS`] items in a list. Versions below feature level 3 read it as one comparison
-/// of an unknown kind, and stop. Without it they would reject the transaction while other replicas apply it.
+/// Precedes a transaction with more than [`MAX_TXN_OPS`] items in a list. It distinguishes a valid one from those in
+/// old logs, which were rejected; see `KvTxn::lacks_mark`.
 const LARGE: &[u8] = &[1, 0, 0, 0, 0, 0, 0, 0, EACH + 1];
 
 impl Field for KvTxn {
@@ -431,10 +410,9 @@ mod tests {
         let nested = KvTxn::new(Vec::new(), Vec::new(), vec![KvOp::Txn(large.clone())]);
         for command in [large, nested].map(KvCommand::Txn) {
             assert_eq!((command.check(0), command.check_with(0, 129)), (refused.clone(), Ok(())));
-            assert_eq!(command.feature_level(), 3);
             let marked = command.encode();
             assert_eq!(KvCommand::decode(&marked).unwrap(), command);
-            // As a released version encodes it.
+            // As an old log may hold it.
             let at = marked.windows(9).position(|bytes| bytes == b"\x01\0\0\0\0\0\0\0\x08").unwrap();
             let unmarked = [&marked[..at], &marked[at + 9..]].concat();
             let decoded = KvCommand::decode(&unmarked).unwrap();

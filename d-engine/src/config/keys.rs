@@ -145,7 +145,7 @@ sections! {
         max_command_bytes: Option<usize> = None, BYTES.from(64 << 10).to(COMMAND_LEN_MAX as u64).like("8MiB");
         /// Maximum number of comparisons in a transaction, and of operations in each of its branches.
         ///
-        /// Use the same value on all members. A transaction with more than 128 requires feature level 3 on every member.
+        /// Use the same value on all members.
         max_txn_ops: usize = 128, PLAIN.from(128).to(16_384);
         /// Quota on the memory that the data occupies; above it, writes that add data are rejected.
         ///

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use d_engine_api::{MemberLevel, NodeReport, Quota};
+use d_engine_api::{MemberLevel, NodeReport, Quota, Reason};
 use d_engine_core::directory::OpenDirectory;
 use d_engine_core::{Member, StoreLimits};
 use d_engine_raft::{NodeId, PeerStatus, Status};
@@ -76,7 +76,28 @@ impl Members {
         self.with(node, |known| known.facts.is_first_hand.then_some(known.facts.level))
     }
 
-    pub(crate) fn level_of(&self, member: &Member) -> Option<MemberLevel> {
+    /// Fails unless every member other than `own` is known to have the feature level `needed`.
+    ///
+    /// A member that has not connected since this node started may have been upgraded, so a lower level that is only remembered counts
+    /// as unknown.
+    pub(crate) fn check_level(&self, needed: u32, own: NodeId, members: &[Member]) -> d_engine_api::Result<()> {
+        for member @ &Member { node, .. } in members.iter().filter(|member| member.node != own) {
+            let why = match self.level_of(member) {
+                Some(known) if known.level >= needed => continue,
+                Some(known) if known.is_first_hand => format!(
+                    "node {node} runs an older version that cannot apply this command; upgrade every member first"
+                ),
+                _ => format!(
+                    "this command requires feature level {needed} on every member, but node {node} has not connected \
+                     since node {own} started, and is not known to have that level; start or remove node {node} first"
+                ),
+            };
+            return Err(Reason::Unsupported { why }.into());
+        }
+        Ok(())
+    }
+
+    fn level_of(&self, member: &Member) -> Option<MemberLevel> {
         Some(lock(&self.0).get(&member.node)?.facts).filter(|it| it.incarnation == member.incarnation && it.level > 0)
     }
 
@@ -273,6 +294,25 @@ pub(super) fn watch(node: &Arc<NodeCore>, dir: Option<OpenDirectory>) -> impl Fu
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_new_level_requires_that_every_other_member_is_known_to_have_it() {
+        let members = [1, 2, 3].map(|node| Member::new(node, 7, "", d_engine_core::MemberKind::Voter));
+        let table = Members::default();
+        let refusal_after = |node, incarnation, level, is_first_hand| {
+            table.with(node, |known| {
+                known.facts = MemberLevel::new(node, incarnation, level);
+                known.facts.is_first_hand = is_first_hand;
+            });
+            table.check_level(5, 1, &members).err().map(|error| error.to_string())
+        };
+        assert!(refusal_after(2, 7, 5, true).unwrap().contains("node 3 has not connected"));
+        assert!(refusal_after(3, 7, 4, true).unwrap().contains("node 3 runs an older version"));
+        assert!(refusal_after(3, 7, 4, false).unwrap().contains("node 3 has not connected"), "it may have upgraded");
+        assert!(refusal_after(3, 8, 5, true).unwrap().contains("node 3 has not connected"), "another directory");
+        assert_eq!(refusal_after(3, 7, 5, false), None, "a member that is down keeps its level");
+        assert_eq!(refusal_after(3, 7, 6, true), None);
+    }
 
     #[test]
     fn first_hand_knowledge_outweighs_memories() {

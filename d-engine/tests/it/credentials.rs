@@ -49,7 +49,7 @@ async fn an_old_token_works_during_the_overlap_and_its_watch_ends_when_it_expire
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn level_3_waits_for_every_member_but_revocation_and_recovery_do_not() {
+async fn rotation_and_recovery_work_while_a_member_is_down_and_its_level_is_unknown() {
     let cluster = OverTcp::new(3);
     let nodes = cluster.start().await;
     let lost = token("admin");
@@ -62,14 +62,7 @@ async fn level_3_waits_for_every_member_but_revocation_and_recovery_do_not() {
     (1..=2).for_each(|id| drop(std::fs::remove_file(cluster.directory(id).join("MEMBER_LEVELS"))));
     let start = async |id| ready(builder(cluster.founder(id))).await;
     let (first, second) = tokio::join!(start(1), start(2));
-    let next = token("admin");
-    let refused = first.access_rotate(&next, None, HOUR).await.unwrap_err();
-    assert!(refused.to_string().contains("node 3 has not connected"), "{refused}");
-    assert!(first.access_grant("a b", AccessRights::none()).await.is_err());
-    assert_eq!(first.access_remove("ab").await, Err(AccessError::UserNotFound { user: "ab".into() }.into()));
-    // No user has such a name, and an older node 3 could not apply the command.
-    let mistyped = first.access_remove("a b").await.unwrap_err();
-    assert!(mistyped.to_string().contains("node 3 has not connected"), "{mistyped}");
+    first.access_rotate(&token("admin"), None, HOUR).await.unwrap();
 
     let client = Client::with_options(&cluster.addresses[..2], ClientOptions::default().timeout(WITHIN)).unwrap();
     // One of the two nodes is a follower.
@@ -78,24 +71,13 @@ async fn level_3_waits_for_every_member_but_revocation_and_recovery_do_not() {
         client.with_token(recovered).access_list().await.unwrap();
     }
     assert_eq!(client.with_token(lost).access_list().await.unwrap_err(), wrong_token("admin"));
-
-    let third = start(3).await;
-    let rotated = async {
-        while let Err(error) = first.access_rotate(&next, None, HOUR).await {
-            assert!(matches!(error, ClientError::Rejected { why: Reason::Unsupported { .. } }), "{error}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(WITHIN, rotated).await.unwrap();
-    shut_down([first, second, third]).await;
+    shut_down([first, second]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_is_down_does_not_disable_level_3_after_the_others_restart() {
+async fn the_level_of_a_member_that_is_down_is_stored_and_passed_on() {
     let cluster = OverTcp::new(3);
     let nodes = cluster.start().await;
-    let admin = token("admin");
-    eventually(|| nodes[0].access_on(&admin)).await;
     let file = |id| cluster.directory(id).join("MEMBER_LEVELS");
     until("node 1 has stored the level", || std::fs::read_to_string(file(1)).is_ok_and(|it| it.contains("\n3 "))).await;
     shut_down(nodes).await;
@@ -105,9 +87,6 @@ async fn a_member_that_is_down_does_not_disable_level_3_after_the_others_restart
     let start = async |id| ready(builder(cluster.founder(id))).await;
     let (first, second) = tokio::join!(start(1), start(2));
     until("node 2 has heard the level", || std::fs::read_to_string(file(2)).is_ok_and(|it| it.contains("\n3 "))).await;
-    for node in [&first, &second] {
-        node.access_rotate(&token("admin"), None, HOUR).await.unwrap();
-    }
     shut_down([first, second]).await;
 }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use subtle::ConstantTimeEq as _;
 
-use super::{AccessError, AccessRights, AccessSecret, AccessUser, Permissions, name, unix_time_ms, user_of_token};
+use super::{AccessError, AccessRights, AccessSecret, AccessUser, Permissions, unix_time_ms, user_of_token};
 use crate::sync::lock;
 
 /// The access control settings that a replica has applied, used to authorize requests. The state machine updates them and the
@@ -23,8 +23,6 @@ pub struct AccessControl {
 #[derive(Default)]
 struct State {
     changes: u64,
-    /// See [`AccessControl::uses_level_3`].
-    uses_level_3: bool,
     users: HashMap<String, (Vec<AccessSecret>, Arc<Permissions>)>,
     listeners: Vec<Box<dyn Fn() + Send + Sync>>,
 }
@@ -83,14 +81,9 @@ impl AccessControl {
             let permissions = Permissions::new(&user.name, user.rights.clone());
             (user.name.clone(), (user.secrets.clone(), Arc::new(permissions)))
         };
-        let users: Vec<&AccessUser> = users.collect();
-        let uses_level_3 = users.iter().any(|user| {
-            let has_plain_names = user.roles.iter().chain([&user.name]).all(|name| name::is_plain(name));
-            user.rights.backup || user.rights.monitor || !has_plain_names
-        });
-        let users = if is_on { users.into_iter().map(prepared).collect() } else { HashMap::new() };
+        let users = if is_on { users.map(prepared).collect() } else { HashMap::new() };
         let mut state = self.lock();
-        (state.users, state.uses_level_3) = (users, uses_level_3);
+        state.users = users;
         self.publish(&mut state, is_on);
     }
 
@@ -134,12 +127,6 @@ impl AccessControl {
     #[doc(hidden)]
     pub fn is_stand_in(&self) -> bool {
         self.is_stand_in
-    }
-
-    /// Returns whether a user has a name, role or permission that requires feature level 3, which proves that every member had it.
-    #[doc(hidden)]
-    pub fn uses_level_3(&self) -> bool {
-        self.lock().uses_level_3
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -190,17 +177,6 @@ mod tests {
         assert_eq!(control.authenticate(None).err(), Some(AccessError::NoToken));
         control.set(false, [user("app.1.new")].iter());
         assert!(control.version() == 0 && control.authenticate(None).unwrap().1.is_admin());
-    }
-
-    #[test]
-    fn level_3_is_in_use_only_if_a_user_requires_it() {
-        let control = AccessControl::default();
-        for (name, backup, expected) in [("app", false, false), ("app", true, true), ("app ", false, true)] {
-            let mut user = AccessUser::new(name.into(), AccessRights::none(), Vec::new());
-            user.rights.backup = backup;
-            control.set(false, [user].iter());
-            assert_eq!(control.uses_level_3(), expected, "{name:?}, {backup}");
-        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use super::AccessError;
 
 /// The maximum length of a user or role name, in bytes.
 pub const MAX_USER_LEN: usize = 1_024;
-/// The maximum length of a name at feature level 2.
+/// The maximum length of a plain name.
 const PLAIN_LEN_MAX: usize = 128;
 
 /// Checks that `name` is a valid user or role name: any text of 1 to [`MAX_USER_LEN`] bytes.
@@ -21,7 +21,7 @@ pub fn check_user_name(name: &str) -> Result<(), AccessError> {
     Err(AccessError::InvalidName { limit: MAX_USER_LEN as u64 })
 }
 
-/// Whether feature level 2 accepts the name. Such a name needs no escaping anywhere.
+/// Whether the name needs no escaping anywhere.
 pub(super) fn is_plain(name: &str) -> bool {
     (1..=PLAIN_LEN_MAX).contains(&name.len()) && name.bytes().all(is_plain_byte) && !name.starts_with('-')
 }

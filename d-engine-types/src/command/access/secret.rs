@@ -27,14 +27,14 @@ pub enum AccessSecret {
         /// SHA-256 of the derived token.
         sha256: [u8; 32],
     },
-    /// A [`Token`](AccessSecret::Token) that expires. Requires feature level 3.
+    /// A [`Token`](AccessSecret::Token) that expires.
     ExpiringToken {
         /// The SHA-256 of the whole token.
         sha256: [u8; 32],
         /// The expiry time, in milliseconds since the Unix epoch.
         expires_at_ms: u64,
     },
-    /// A [`Password`](AccessSecret::Password) that expires. Requires feature level 3.
+    /// A [`Password`](AccessSecret::Password) that expires.
     ExpiringPassword {
         /// The salt.
         salt: [u8; 32],

@@ -61,8 +61,8 @@ pub async fn recover_admin(dir: &Path, token: &AccessToken, timeout: Duration) -
     // The node and this function both delete the request, and only one of them can succeed.
     let is_withdrawn =
         fs::read(&request).is_ok_and(|found| found == admin.encode()) && fs::remove_file(&request).is_ok();
-    let why = "no node picked up the request. Check that this is the data directory of a running node that supports \
-        feature level 3, and run the command as root or as the node's user";
+    let why = "no node picked up the request. Check that this is the data directory of a running node, and run the \
+        command as root or as the node's user";
     Err(if is_withdrawn { failed(why.to_owned()) } else { ClientError::Unknown })
 }
 

@@ -81,7 +81,6 @@ impl App {
         Some(Self { name, version, is_installed, installed_in_term, installing, clocks, seeds, threads, problem })
     }
 
-    /// Once it is installed, every member has proved that it can apply the application's commands.
     pub(crate) fn is_installed(&self) -> bool {
         self.is_installed.load(Ordering::Relaxed)
     }

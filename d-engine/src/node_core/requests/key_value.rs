@@ -10,8 +10,8 @@ use d_engine_api::{
     ClientError, KvCalls, ReadMode, Reason, Result, WatchStream, answer_of, outcome_of, watch_begun,
     watch_queue_with_progress, watch_within,
 };
-use d_engine_core::command::{AccessControl, AppCaller, KvWatch};
-use d_engine_core::{KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, LogId, Member, WatchSink};
+use d_engine_core::command::{AccessControl, AppCaller, BASE_FEATURE_LEVEL, KvWatch};
+use d_engine_core::{KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, LogId, WatchSink};
 use tokio::time::Instant;
 
 use crate::apply::machine::{answers_key_value_queries, probe};
@@ -113,40 +113,12 @@ impl NodeCore {
     }
 
     /// Rejects a command that would stop a member with a lower feature level.
-    ///
-    /// A member that has not connected since this node started may have been upgraded, so a lower level that is only remembered counts
-    /// as unknown. That blocks commands from level 3 on, except for revocations in a cluster that already uses that level.
     pub(crate) fn check_members_read(&self, command: &KvCommand) -> Result<()> {
-        // The leader checks every member before it installs an application, and strips the details of a call if necessary.
-        let is_call = matches!(command, KvCommand::AppCall { .. } | KvCommand::AppSubmit { .. });
-        let needed = if is_call { 3 } else { command.feature_level() };
-        if needed == 4 && self.app.as_ref().is_some_and(|app| app.is_on_leader()) {
+        let needed = command.feature_level();
+        if needed == BASE_FEATURE_LEVEL || self.transport.is_in_process() {
             return Ok(());
         }
-        let is_installed = || self.app.as_ref().is_some_and(|app| app.is_installed());
-        if needed == 1 || is_call && is_installed() || self.transport.is_in_process() {
-            return Ok(());
-        }
-        let is_revocation = matches!(command, KvCommand::Access(change) if change.is_revocation());
-        let is_app = is_call || matches!(command, KvCommand::AppInstall { .. });
-        let allows_unknown = needed == 2
-            || is_app
-            || is_revocation && self.access_control().is_some_and(|control| control.uses_level_3());
-        for member @ &Member { node, .. } in &self.view.status().membership.members {
-            let why = match self.members.level_of(member).filter(|known| known.is_first_hand || known.level >= needed) {
-                Some(known) if known.level < needed => format!(
-                    "node {node} runs an older version that cannot apply this command; upgrade every member first"
-                ),
-                None if !allows_unknown && node != self.id() => format!(
-                    "this command requires feature level {needed} on every member, but node {node} has not connected \
-                     since node {} started, and is not known to have that level; start or remove node {node} first",
-                    self.id()
-                ),
-                _ => continue,
-            };
-            return Err(Reason::Unsupported { why }.into());
-        }
-        Ok(())
+        self.members.check_level(needed, self.id(), &self.view.status().membership.members)
     }
 
     /// Asks the built-in machine, in plain types if it can.

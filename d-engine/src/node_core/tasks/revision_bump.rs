@@ -87,8 +87,6 @@ fn short_scale(now: Duration) -> Option<u64> {
 }
 
 /// Proposes the jump whenever this node leads, until one is applied. Further jumps in the log have no effect.
-///
-/// The members' feature levels need no check: an older version cannot open a restored state.
 pub(super) async fn jump(mut rounds: Rounds) {
     while let Some(node) = rounds.every(CHECK_INTERVAL).await {
         let Ok(events) = node.serving() else { return };
