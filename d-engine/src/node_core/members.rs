@@ -72,10 +72,6 @@ impl Members {
         self.list(|known| known.facts.is_first_hand.then_some(known.facts.node))
     }
 
-    pub(crate) fn greeted_level(&self, node: NodeId) -> Option<u32> {
-        self.with(node, |known| known.facts.is_first_hand.then_some(known.facts.level))
-    }
-
     /// Fails unless every member other than `own` is known to have the feature level `needed`.
     ///
     /// A member that has not connected since this node started may have been upgraded, so a lower level that is only remembered counts

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use d_engine_api::admission::AccessState;
 use d_engine_api::answer_of;
-use d_engine_core::command::AccessChange;
-use d_engine_core::{KvAnswer, KvCommand, KvQuery, LogId};
+use d_engine_core::{KvAnswer, KvQuery, LogId};
 use d_engine_raft::NodeId;
 use tokio::time::Instant;
 
@@ -44,10 +43,6 @@ impl NodeCore {
 
     /// Returns whether access control is on, and the entry as of which that holds.
     async fn access_at(&self, leader: NodeId) -> Option<(bool, LogId)> {
-        let level = self.members.greeted_level(leader);
-        if level.is_some_and(|level| level < KvCommand::Access(AccessChange::Off).feature_level()) {
-            return Some((false, LogId::default()));
-        }
         let reply = self.transport.read(leader, KvQuery::Access.encode(), Instant::now() + self.silence_max()).await?;
         match answer_of(reply).ok()? {
             (at, KvAnswer::Access { is_on, .. }) => Some((is_on, at)),

@@ -26,7 +26,8 @@ impl NodeCore {
             )
         } else if app.is_on_leader() && theirs.wants_leader.is_none() {
             format!(
-                "the application '{name}' runs on the leader, which requires feature level 4; upgrade d-engine on node {node}"
+                "the application '{name}' runs on the leader, but the state machine of node {node} hides the built-in store; \
+                 implement StateMachine::wrapped"
             )
         } else {
             return Ok(());
@@ -90,13 +91,6 @@ impl NodeCore {
         let newest = builds.iter().map(|(_, build)| build.version).max().unwrap_or(app.version);
         let wanted = if wanted == 0 { newest } else { wanted };
         app.check_all_run(&builds, wanted).map(|()| wanted)
-    }
-
-    /// Whether every member has feature level 4. A version that an older member runs cannot have a migration.
-    pub(super) async fn can_all_migrate(&self, app: &App) -> Result<bool> {
-        let builds =
-            self.builds(app).await.map_err(|node| ClientError::unavailable(format!("node {node} does not respond")))?;
-        Ok(builds.iter().all(|(_, build)| build.wants_leader.is_some()))
     }
 
     /// The error is a member that does not respond.

@@ -9,7 +9,6 @@ use d_engine_api::{ClientError, Reason, Reply, Result, unless_rejected};
 use d_engine_core::command::{AppError, AppSubmission, SessionHeader, Stamp};
 use d_engine_core::{KvAnswer, KvCommand, KvOutcome, KvQuery, KvRequest, LogId};
 use d_engine_kv::app::{Task, Work};
-use d_engine_raft::NodeId;
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -24,8 +23,7 @@ static STALE: LazyLock<Bytes> = LazyLock::new(|| KvOutcome::AppStale.encode());
 
 /// The futures that other requests share a function with are boxed, so that they do not enlarge those.
 impl NodeCore {
-    /// Whether a command must go through [`propose_for_app`](NodeCore::propose_for_app) or
-    /// [`forward_for_app`](NodeCore::forward_for_app).
+    /// Whether a command must go through [`propose_for_app`](NodeCore::propose_for_app).
     pub(crate) fn is_for_app(&self, command: &[u8]) -> bool {
         self.is_key_value && KvRequest::is_for_app(command)
     }
@@ -49,25 +47,6 @@ impl NodeCore {
                 }
             }
             Ok(Attempt::NotLeader)
-        })
-    }
-
-    /// Passes a command to the leader, in a form that it understands.
-    pub(crate) fn forward_for_app<'a>(
-        &'a self,
-        leader: NodeId,
-        command: &'a Bytes,
-        deadline: Instant,
-    ) -> BoxFuture<'a, Result<Attempt<Reply>>> {
-        Box::pin(async move {
-            let mut command = command.clone();
-            if self.members.greeted_level(leader).is_some_and(|level| level < 4)
-                && let KvRequest { command: KvCommand::AppSubmit { app, call }, session, .. } = decode(&command)?
-            {
-                let plain = before(deadline, || self.without_details(app, *call)).await?;
-                command = KvRequest::new(plain, session).encode();
-            }
-            self.transport.propose(leader, command, deadline).await
         })
     }
 
@@ -148,7 +127,7 @@ impl NodeCore {
                 *stamp = self.stamp(app, deadline).await?;
                 stamp.is_full = self.exceeded_quota(0).is_some() || self.view.space.is_short();
             }
-            KvCommand::AppInstall { version, .. } if before(deadline, || self.can_all_migrate(app)).await? => {
+            KvCommand::AppInstall { version, .. } => {
                 command = KvCommand::AppMigrate { app: app.name.clone(), version: *version };
             }
             KvCommand::AppFire { stamp, .. } => *stamp = self.stamp(app, deadline).await?,
@@ -157,12 +136,12 @@ impl NodeCore {
         self.append_for_app(KvRequest::new(command, session).encode(), deadline).await
     }
 
-    /// Checks the details of a call here, and returns the command of feature level 3.
+    /// Checks the details of a call here, and returns the command that every replica runs.
     async fn without_details(&self, name: String, call: AppSubmission) -> Result<KvCommand> {
         if call.key.is_some() {
             let why = format!(
-                "idempotency keys require that the application '{name}' runs on the leader; upgrade d-engine on every \
-                 member, and leave App::RUNS_ON_LEADER at its default"
+                "idempotency keys require that the application '{name}' runs on the leader; leave \
+                 App::RUNS_ON_LEADER at its default on every member"
             );
             return Err(Reason::Unsupported { why }.into());
         }

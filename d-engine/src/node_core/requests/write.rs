@@ -89,11 +89,7 @@ impl NodeCore {
                         {
                             break error;
                         }
-                        let forwarded = match self.is_for_app(&command) {
-                            true => self.forward_for_app(leader, &command, deadline),
-                            false => self.transport.propose(leader, command.clone(), deadline),
-                        };
-                        match forwarded.await {
+                        match self.transport.propose(leader, command.clone(), deadline).await {
                             Ok(Attempt::Done(reply)) => {
                                 self.view.note_forwarded(reply.at);
                                 spans::passed_on(leader, &reply);
