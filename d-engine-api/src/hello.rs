@@ -22,11 +22,6 @@ pub struct Hello {
     pub node: u64,
     /// Id of its data directory.
     pub incarnation: u128,
-    /// Lower bound of election timeouts, in milliseconds. Nodes of older versions refuse a value that differs from
-    /// their own, here and in the next field.
-    pub election_timeout_min_ms: u64,
-    /// Assumed bound of the difference between two clocks' rates, in parts per million.
-    pub clock_drift_ppm: u32,
     /// Its address as `host:port`; empty: it has none.
     pub address: String,
     /// Whether its operator has configured the address: it is then preferred to the one in the membership.
@@ -45,8 +40,6 @@ impl Hello {
             group: 0,
             node,
             incarnation,
-            election_timeout_min_ms: 0,
-            clock_drift_ppm: 0,
             address: String::new(),
             is_advertised: false,
         }
@@ -106,13 +99,12 @@ mod tests {
     use super::*;
 
     fn hello(node: u64) -> Hello {
-        Hello { cluster: 7, election_timeout_min_ms: 300, clock_drift_ppm: 500, ..Hello::new(node, u128::from(node)) }
+        Hello { cluster: 7, ..Hello::new(node, u128::from(node)) }
     }
 
     #[test]
-    fn members_are_compatible_whatever_their_timeouts_and_an_unformed_node_with_all() {
+    fn members_are_compatible_with_each_other_and_an_unformed_node_with_all() {
         assert_eq!(hello(2).objection(&hello(1)), None);
-        assert_eq!(Hello { election_timeout_min_ms: 200, clock_drift_ppm: 1, ..hello(2) }.objection(&hello(1)), None);
         assert_eq!(Hello { cluster: 0, ..hello(2) }.objection(&hello(1)), None);
         assert_eq!(hello(2).objection(&Hello { cluster: 0, ..hello(1) }), None);
     }

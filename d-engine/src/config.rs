@@ -55,8 +55,6 @@ pub use problem::{ConfigErrors, ConfigProblem, Place};
 pub(crate) use seeds::IdOrigin;
 pub use tls::TlsMode;
 
-use keys::CLOCK_DRIFT_PPM;
-
 /// The configuration of one node. Each field corresponds to a section of the configuration file.
 ///
 /// Build it in code with [`NodeConfig::new`] and the setters, or read it from a file, environment variables and flags with
@@ -367,13 +365,6 @@ impl NodeConfig {
         server
     }
 
-    /// The clock drift that the handshake with peers begins with. Only versions that compare it with their own look at it; those assume 500 where
-    /// nothing is set, and a higher value of theirs is used from then on.
-    pub(crate) fn announced_clock_drift_ppm(&self) -> u32 {
-        const ASSUMED: u32 = 500;
-        if self.raft.clock_drift_ppm == CLOCK_DRIFT_PPM { ASSUMED } else { self.raft.clock_drift_ppm }
-    }
-
     /// What consensus needs to know.
     pub(crate) fn raft_config(&self) -> d_engine_raft::Config {
         let raft = &self.raft;
@@ -409,15 +400,6 @@ pub(crate) fn parse_cluster_id(text: &str) -> Option<u128> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// An upgrade goes node by node: the older ones refuse a peer that assumes another drift than they do.
-    #[test]
-    fn older_versions_are_told_the_clock_drift_that_they_assume() {
-        let mut config = NodeConfig::for_dir("x");
-        assert_eq!(config.announced_clock_drift_ppm(), 500);
-        config.raft.clock_drift_ppm = 700;
-        assert_eq!(config.announced_clock_drift_ppm(), 700);
-    }
 
     #[test]
     fn a_configuration_survives_toml() {

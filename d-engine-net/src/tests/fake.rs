@@ -522,10 +522,5 @@ pub(super) fn hello(node: u64) -> watch::Receiver<Hello> {
 }
 
 pub(super) fn facts(node: u64) -> Hello {
-    Hello {
-        cluster: 0xc1,
-        election_timeout_min_ms: 500,
-        clock_drift_ppm: 500,
-        ..Hello::new(node, 1000 + u128::from(node))
-    }
+    Hello { cluster: 0xc1, ..Hello::new(node, 1000 + u128::from(node)) }
 }

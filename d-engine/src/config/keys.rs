@@ -20,7 +20,7 @@ use super::value::SettingValue;
 use super::{Compression, Engine, StorageOptions, TlsMode};
 
 /// The default of `raft.clock_drift_ppm`.
-pub(super) const CLOCK_DRIFT_PPM: u32 = 100_000;
+const CLOCK_DRIFT_PPM: u32 = 100_000;
 
 /// The keys that determine the size of the largest command.
 const COMMAND_SIZE: &[&str] = &["limits.max_value_bytes", "limits.max_command_bytes"];

@@ -324,8 +324,6 @@ pub(crate) fn hello(config: &NodeConfig) -> Hello {
         address: config.advertised(),
         is_advertised: config.node.advertise.is_some(),
         feature_level: node_core::FEATURE_LEVEL,
-        election_timeout_min_ms: config.raft.election_timeout_min_ms,
-        clock_drift_ppm: config.announced_clock_drift_ppm(),
         ..Hello::new(config.presumed_id(), 0)
     }
 }

@@ -248,17 +248,6 @@ impl View {
         members(&lock(&self.status))
     }
 
-    /// Takes over the clock drift that a peer assumes, if it is higher. Nothing depends on it, but older nodes refuse a peer that
-    /// says another value than their own.
-    #[cfg(feature = "server")]
-    pub(crate) fn adopt_clock_drift(&self, ppm: u32) {
-        self.hello.send_if_modified(|hello| {
-            let is_higher = ppm > hello.clock_drift_ppm;
-            hello.clock_drift_ppm = hello.clock_drift_ppm.max(ppm);
-            is_higher
-        });
-    }
-
     #[cfg(feature = "server")]
     pub(crate) fn hello(&self) -> watch::Receiver<Hello> {
         self.hello.subscribe()

@@ -18,8 +18,6 @@ pub(crate) fn hello_to_wire(hello: &Hello, to: u64) -> v1::Hello {
         group: hello.group,
         node: hello.node,
         incarnation: id_to_wire(hello.incarnation),
-        election_timeout_min_ms: hello.election_timeout_min_ms,
-        clock_drift_ppm: hello.clock_drift_ppm,
         to,
         address: hello.address.clone(),
         is_advertised: hello.is_advertised,
@@ -36,8 +34,6 @@ pub(crate) fn hello_from_wire(hello: &v1::Hello) -> Result<Hello, Malformed> {
         group: hello.group,
         node: hello.node,
         incarnation: id_from_wire(&hello.incarnation, "the incarnation in a Hello message")?,
-        election_timeout_min_ms: hello.election_timeout_min_ms,
-        clock_drift_ppm: hello.clock_drift_ppm,
         address: hello.address.clone(),
         is_advertised: hello.is_advertised,
     })

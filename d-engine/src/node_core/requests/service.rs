@@ -224,7 +224,6 @@ pub(crate) fn take_peer_event(events: &EventLoop, node: &Weak<NodeCore>, event: 
             });
             if let Some(node) = node.upgrade() {
                 node.members.with(hello.node, |known| known.greet(&hello));
-                node.view.adopt_clock_drift(hello.clock_drift_ppm);
                 let advertised = hello.is_advertised.then_some(hello.address);
                 crate::util::sync::lock(&node.addresses).note(hello.node, hello.incarnation, advertised);
             }

@@ -486,7 +486,7 @@ fn membership_in(entry: &Entry) -> Option<(u64, Membership)> {
 /// Replaces a membership of which no copy is left.
 pub(super) fn unknown(identity: Option<Identity>) -> Membership {
     let config = NodeConfig::default();
-    let (timeout_ms, drift_ppm) = (config.raft.election_timeout_min_ms, config.announced_clock_drift_ppm());
+    let (timeout_ms, drift_ppm) = (config.raft.election_timeout_min_ms, config.raft.clock_drift_ppm);
     let settings = d_engine_core::ClusterSettings::new(timeout_ms, drift_ppm, d_engine_raft::FEATURE_LEVEL);
     let member = |it: Identity| Member::new(it.node, it.incarnation, "", MemberKind::Voter);
     Membership::new(
