@@ -150,15 +150,13 @@ async fn add(client: &ClientArguments, node: u64, operation: Operation, votes: b
         return Ok(());
     }
     print_error(format_args!("node {node} is a learner and is catching up"));
-    // An older leader does not report it.
-    let mut incarnation = Some(added.incarnation).filter(|incarnation| *incarnation != 0);
     let mut shown = String::new();
     let mut last_progress = Instant::now();
     loop {
         // During an election nobody leads for a moment.
         if let Ok(status) = status_of_leader(&connection).await {
             let listed = status.members.iter().find(|member| member.node == node);
-            let Some(member) = listed.filter(|it| it.incarnation == *incarnation.get_or_insert(it.incarnation)) else {
+            let Some(member) = listed.filter(|it| it.incarnation == added.incarnation) else {
                 return Err(Failure::new(format!("node {node} was removed or replaced while it was catching up"))
                     .next("d-engine member list"));
             };

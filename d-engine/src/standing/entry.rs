@@ -53,7 +53,7 @@ pub(super) fn with_id(theirs: &NodeStatus, id: NodeId) -> Option<&MemberStatus> 
     theirs.members.iter().find(|member| member.node == id)
 }
 
-/// Some released versions report the incarnation 0 for every member.
+/// The incarnation 0 means that this node does not know its own.
 pub(super) fn has_directory(member: &MemberStatus, incarnation: u128) -> bool {
     incarnation != 0 && member.incarnation == incarnation
 }

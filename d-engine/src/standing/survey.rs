@@ -232,8 +232,7 @@ impl Survey {
 
     /// Whether the leader of a caller's cluster has removed or replaced it. It then dials the members of an outdated list.
     pub(super) fn has_left(&self, caller: &Hello) -> bool {
-        // Some released versions report the incarnation 0 for every member.
-        let is_caller = |it: &MemberStatus| it.node == caller.node && [0, caller.incarnation].contains(&it.incarnation);
+        let is_caller = |it: &MemberStatus| it.node == caller.node && it.incarnation == caller.incarnation;
         let current = self.best_of(caller.cluster).map(Other::status).filter(|status| status.is_leader());
         current.is_some_and(|leader| !leader.members.is_empty() && !leader.members.iter().any(is_caller))
     }

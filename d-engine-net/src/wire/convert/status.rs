@@ -2,7 +2,7 @@
 
 use d_engine_core::StoreLimits;
 
-use super::{Malformed, id_from_wire, id_or, id_to_wire, maintenance};
+use super::{Malformed, id_from_wire, id_to_wire, maintenance};
 use crate::api::{
     AppReport, CertificateStatus, ListenerStatus, MemberLevel, MemberStatus, NodeEvent, NodeReport, NodeStatus,
     PartNames, Quota, TransferProgress,
@@ -159,8 +159,7 @@ fn member_to_wire(member: MemberStatus) -> v1::MemberStatus {
 
 fn member_from_wire(member: v1::MemberStatus) -> Result<MemberStatus, Malformed> {
     let v1::MemberStatus { node, address, kind, matched, silent_for_ms, incarnation, snapshot } = member;
-    // A node of an older version does not send it.
-    let incarnation = id_or(0, &incarnation, "the incarnation of a member")?;
+    let incarnation = id_from_wire(&incarnation, "the incarnation of a member")?;
     let snapshot = snapshot.map(progress_from_wire);
     Ok(MemberStatus { node, address, kind, matched, silent_for_ms, incarnation, snapshot })
 }

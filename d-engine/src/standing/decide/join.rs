@@ -68,11 +68,7 @@ pub(super) fn decide<'a>(me: &Me<'_>, seen: &'a Survey, memory: &mut Memory, now
         (JoinAddress, Cluster(_, Absent)) if me.config.cluster.peers.len() > 1 && me.marker.is_none() => {
             wait(Reason::AddressFreed)
         }
-        // A released version that reports no incarnations may well mean this directory.
-        (FoundWithPeers | JoinAddress, Cluster(_, Former(member) | Likely(member)))
-        | (JoinAddress, Cluster(_, Namesake(member)))
-            if member.incarnation != 0 =>
-        {
+        (FoundWithPeers | JoinAddress, Cluster(_, Former(_) | Likely(_))) | (JoinAddress, Cluster(_, Namesake(_))) => {
             not_admitted()
         }
         (FoundWithPeers | Wait, Cluster(..)) => idle(me, seen),
@@ -208,7 +204,7 @@ pub(super) fn rejoin<'a>(
         Err(cause) => return (will_rejoin(me, cause), None),
     };
     if me.owns(member) {
-        // A leader of a released version forgets that the learner is meant to vote.
+        // A leader that has installed a snapshot may lack the record that the learner is meant to vote.
         let is_due = was_voter && matches!(me.phase, Phase::Running { has_state: true, .. });
         let promote = Operation::Promote { node }.pinned(member.incarnation);
         return (Standing::Joining, is_due.then_some(Action::Operate(leader, promote)));

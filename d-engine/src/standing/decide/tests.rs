@@ -332,13 +332,9 @@ async fn a_caller_that_its_leader_no_longer_lists_holds_no_node_back() {
         let config = config(layout);
         let layout = Layout::of(&config);
         // The caller is node 3, with the incarnation 33.
-        for (listed, leads, founds) in [
-            (None, true, true),
-            (Some(34), true, true),
-            (Some(33), true, false),
-            (Some(0), true, false),
-            (None, false, false),
-        ] {
+        for (listed, leads, founds) in
+            [(None, true, true), (Some(34), true, true), (Some(33), true, false), (None, false, false)]
+        {
             let mut seen = survey(response("x:1", OURS, leads, listed.map(|it| member(3, "y:1", it))));
             seen.callers = vec![Hello { cluster: OURS, address: "y:1".into(), ..Hello::new(3, 33) }];
             let me = Me { phase, ..me(&config, &layout, 0) };

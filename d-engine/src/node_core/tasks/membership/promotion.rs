@@ -1,7 +1,7 @@
 //! Promotes a new learner once it has caught up, even if the leader changes first.
 //!
-//! The leader records in the log that a learner is meant to vote ([`Promotions`](crate::view::promotions::Promotions)). Released
-//! versions do not, so the node that forwarded the request, and a learner that asked to join, also ask for the promotion.
+//! The leader records in the log that a learner is meant to vote ([`Promotions`](crate::view::promotions::Promotions)). A snapshot
+//! can drop that record, so the node that forwarded the request, and a learner that asked to join, also ask for the promotion.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,8 +32,8 @@ struct Promotion {
     index: u64,
     /// This node's term before it made the request. The leader of a later term may not know of the request.
     term: u64,
-    /// The learner's data directory. An older leader does not report it, so it is then taken from that membership.
-    incarnation: Option<u128>,
+    /// The learner's data directory.
+    incarnation: u128,
     /// The index at which this task last recorded the promotion, which may not be applied yet.
     recorded_at: Option<u64>,
     /// Whether this task has reported that a voter is listed at the learner's address.
@@ -121,7 +121,7 @@ impl NodeCore {
                 && followed.iter().all(|(other, _)| *other != node)
                 && followed.insert((node, index))
             {
-                let incarnation = Some(learner.incarnation);
+                let incarnation = learner.incarnation;
                 let promotion =
                     Promotion { node, index, term: status.term, incarnation, recorded_at: None, has_warned: false };
                 self.spawn(promotion.run(Rounds::of(self)));
@@ -142,7 +142,7 @@ impl NodeCore {
             *operation.unpinned()
             && lock(&self.promotions).insert((node, done.index))
         {
-            let incarnation = Some(done.incarnation).filter(|incarnation| *incarnation != 0);
+            let incarnation = done.incarnation;
             let promotion =
                 Promotion { node, index: done.index, term, incarnation, recorded_at: None, has_warned: false };
             self.spawn(promotion.run(Rounds::of(self)));
@@ -174,10 +174,7 @@ impl Promotion {
         if status.membership_index < self.index {
             return Some(CHECK_INTERVAL);
         }
-        let member = status.membership.member(node)?;
-        if *self.incarnation.get_or_insert(member.incarnation) != member.incarnation {
-            return None;
-        }
+        let member = status.membership.member(node).filter(|member| member.incarnation == self.incarnation)?;
         if status.membership.is_voter(node) {
             // A new leader may still discard an uncommitted promotion.
             return (status.commit < status.membership_index).then_some(CHECK_INTERVAL);
@@ -188,7 +185,7 @@ impl Promotion {
                 if !status.peers.iter().any(|peer| peer.node == node && peer.replicating) {
                     return Some(CHECK_INTERVAL);
                 }
-                // A leader of an earlier release may have added the learner at a voter's address.
+                // The learner may share its address with a voter, for example until that voter has moved.
                 if let Err(error) = core.check_new_voter(node, &member.address, &status, None) {
                     if !std::mem::replace(&mut self.has_warned, true) {
                         tracing::warn!(node, %error, "cannot promote the learner yet");
