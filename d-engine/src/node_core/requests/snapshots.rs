@@ -1,7 +1,6 @@
 //! Serves requests for a node's snapshots, and receives those that a leader sends.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -24,9 +23,6 @@ use crate::transport::snapshots::{on_store, open_portable, source};
 use crate::util::clock::milliseconds;
 use crate::view::transfers::Running;
 use crate::view::versions::too_old;
-
-/// How long a node waits before it refuses a snapshot that does not fit. An older leader offers it again at its next heartbeat.
-const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 impl NodeCore {
     /// Takes a snapshot in order to purge the log, which is then no longer kept for a follower that is down, unless it is to resume a
@@ -144,11 +140,10 @@ impl NodeCore {
         let admitted = on_store(&self.snapshots, admit).await;
         let was_waiting = self.refused_snapshot().is_some();
         self.view.space.note_offer(offered.last_included.index, admitted.clone().err());
-        if let Err(why) = &admitted {
-            if !was_waiting {
-                tracing::error!(node = self.id(), why, "this node cannot catch up until there is room for a snapshot");
-            }
-            tokio::time::sleep(REFUSAL_DELAY).await;
+        if let Err(why) = &admitted
+            && !was_waiting
+        {
+            tracing::error!(node = self.id(), why, "this node cannot catch up until there is room for a snapshot");
         }
         admitted
     }
