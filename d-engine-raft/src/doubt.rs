@@ -25,8 +25,6 @@ pub(crate) struct Doubt {
     pub(crate) ask_at: Duration,
     /// The latest report of each node, with the term in which it was sent.
     reports: BTreeMap<NodeId, (u64, LastEntry)>,
-    /// Since when the leader has counted on lost entries without responding to a request.
-    overrated_since: Option<Duration>,
 }
 
 impl Raft {
@@ -41,7 +39,6 @@ impl Raft {
             nonce: self.pre_vote_round,
             ask_at: self.now,
             reports: BTreeMap::new(),
-            overrated_since: None,
         }));
         self.weigh_reports();
     }
@@ -71,16 +68,10 @@ impl Raft {
         }
     }
 
-    /// Handles a leader whose match index is beyond the end of this log. Returns false if the doubt does not explain
-    /// that.
-    ///
-    /// The next request makes the leader forget the match index. An older version never does, so only a new term helps.
-    pub(crate) fn excuse_lost_entries(&mut self) -> bool {
-        let Some(doubt) = self.doubt.as_mut().filter(|doubt| doubt.term == self.term) else { return false };
-        if *doubt.overrated_since.get_or_insert(self.now) + 2 * self.config.election_timeout_max < self.now {
-            self.adopt_term(self.term + 1);
-        }
-        true
+    /// Whether the doubt explains a match index of the leader that is beyond the end of this log. The next request for the
+    /// leader's last entry makes it forget that index.
+    pub(crate) fn doubt_explains_lost_entries(&self) -> bool {
+        self.doubt.as_ref().is_some_and(|doubt| doubt.term == self.term)
     }
 
     pub(crate) fn on_last_entry_request(&mut self, from: NodeId, incarnation: u128, nonce: u64, doubt_term: u64) {
@@ -114,7 +105,6 @@ impl Raft {
         // The lost entries may include the configuration that added the leader.
         if report.is_leader && term == doubt.term && (is_member || self.leader == Some(from)) {
             doubt.floor = doubt.floor.min(report.last);
-            doubt.overrated_since = None;
         }
         if is_member && doubt.reports.get(&from).is_none_or(|(earlier, _)| *earlier <= term) {
             doubt.reports.insert(from, (term, report));

@@ -27,7 +27,7 @@ impl Raft {
         self.announced_commit = self.announced_commit.max(append.commit);
         self.leader_session = session;
         if let Some(why) = self.lost_acknowledged_entries(&append) {
-            if self.excuse_lost_entries() {
+            if self.doubt_explains_lost_entries() {
                 return;
             }
             self.has_lost_entries = true;

@@ -88,20 +88,6 @@ fn a_leader_sends_a_damaged_tail_again_and_keeps_its_term() {
 }
 
 #[test]
-fn a_damaged_tail_is_replaced_although_the_peers_drop_the_requests_for_their_last_entry() {
-    for seed in 0..10 {
-        let (mut world, leader) = formed(seed, 3);
-        let damaged = others(&world, leader)[0];
-        write(&mut world, MINUTE).unwrap();
-        world.run_for(millis(500)).unwrap();
-        world.set_filter(|_, _, message| !matches!(message.body, Body::LastEntryRequest { .. }));
-        restart_damaged(&mut world, damaged);
-        world.demand("Convergence", MINUTE, |world| !is_in_doubt(world, damaged)).unwrap();
-        world.settle().unwrap();
-    }
-}
-
-#[test]
 fn voters_that_are_all_in_doubt_elect_a_leader_once_all_have_reported() {
     for (seed, nodes) in (0..12).zip([1, 2, 3, 5].into_iter().cycle()) {
         let (mut world, _) = formed(seed, nodes);

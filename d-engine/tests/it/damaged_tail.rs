@@ -70,7 +70,7 @@ async fn a_node_with_a_damaged_last_batch_waits_for_the_other_copy_and_says_so()
         "a leader was elected without the write"
     );
     let why = second.status().failure.unwrap();
-    assert!(why.contains("Start or upgrade") && why.contains("d-engine log accept-loss"), "{why}");
+    assert!(why.contains("Start the members") && why.contains("d-engine log accept-loss"), "{why}");
 
     let first = three.start(1).await;
     assert_eq!(eventually(|| second.get("key")).await.value.as_deref(), Some(VALUE.as_bytes()));

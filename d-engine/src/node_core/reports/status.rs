@@ -177,11 +177,8 @@ impl NodeCore {
     fn doubt(&self, status: &Status) -> Option<String> {
         let (node, doubt) = (status.node, status.doubt.as_ref()?);
         let cause = format!("node {node} has discarded a damaged log tail that may have held acknowledged writes");
-        if let Some(leader) = status.leader {
-            return Some(format!(
-                "{cause}, and stays out of elections until the leader has brought it up to date. If node {leader} runs an \
-                 older version, upgrade it, or transfer leadership to a third node with `d-engine leader transfer`"
-            ));
+        if status.leader.is_some() {
+            return Some(format!("{cause}, and stays out of elections until the leader has brought it up to date"));
         }
         let remedy = match (doubt.stranded_on, doubt.waiting_for.as_slice()) {
             (Some(holder), _) => format!(
@@ -190,10 +187,7 @@ impl NodeCore {
             ),
             (None, []) => "It waits for a member with a longer log to be elected".to_owned(),
             (None, silent) => {
-                format!(
-                    "Start or upgrade the members that have not reported their last entry ({})",
-                    list(silent.to_vec())
-                )
+                format!("Start the members that have not reported their last entry ({})", list(silent.to_vec()))
             }
         };
         Some(format!(
