@@ -11,7 +11,7 @@ use d_engine_core::command::{
 use d_engine_core::{KvAnswer, KvCommand, KvOutcome, KvQuery};
 
 use super::key_value::{another_answer, another_outcome};
-use super::{ClientError, KeyValue, ReadMode, Reason, Result};
+use super::{ClientError, KeyValue, ReadMode, Result};
 
 /// The number of random bytes in a token.
 const SECRET_LEN: usize = 32;
@@ -136,7 +136,7 @@ pub struct AccessList {
     /// All users, sorted by name.
     pub users: Vec<AccessUser>,
     /// For each user name, the expiry times of that user's tokens and password, oldest first, in milliseconds since the Unix epoch.
-    /// `None` means that the credential never expires. A node below feature level 3 reports no times.
+    /// `None` means that the credential never expires.
     pub expiry_times_ms: BTreeMap<String, Vec<Option<u64>>>,
 }
 
@@ -226,13 +226,7 @@ impl KeyValue {
 
     /// Lists all users and their permissions, with a linearizable read.
     pub async fn access_list(&self) -> Result<AccessList> {
-        let answer = match self.ask(KvQuery::AccessDetails, ReadMode::Linearizable).await {
-            // A node below feature level 3 cannot decode the query.
-            Err(ClientError::Rejected { why }) if !matches!(why, Reason::Access(_)) => {
-                self.ask(KvQuery::Access, ReadMode::Linearizable).await
-            }
-            answer => answer,
-        };
+        let answer = self.ask(KvQuery::AccessDetails, ReadMode::Linearizable).await;
         let (_, KvAnswer::Access { is_on, mut users, .. }) = answer? else { return Err(another_answer()) };
         let times = |user: &mut AccessUser| {
             (user.name.clone(), user.secrets.drain(..).map(|secret| secret.expires_at_ms()).collect())

@@ -31,21 +31,7 @@ impl KeyValue {
     /// # Errors
     /// The same as for [`app_call`](Self::app_call). A key is rejected unless the application runs on the leader.
     pub async fn app_submit(&self, app: &str, call: AppSubmission) -> Result<AppCallResponse> {
-        let (needed, plain) = (call.since, (call.since > 1 && call.key.is_none()).then(|| call.command.clone()));
-        match (self.app_write(call.into_command(app.to_owned())).await, plain) {
-            // A node below feature level 4 cannot decode the request, so the version is checked here.
-            (
-                Err(ClientError::Rejected { why: Reason::Malformed { .. } | Reason::Unsupported { .. } }),
-                Some(plain),
-            ) => {
-                let active = Box::pin(self.app_status(app)).await?.active_version;
-                if active < needed {
-                    return Err(AppError::TooNew { needed, active }.into());
-                }
-                Box::pin(self.app_write(AppSubmission::new(plain).into_command(app.to_owned()))).await
-            }
-            (response, _) => response,
-        }
+        self.app_write(call.into_command(app.to_owned())).await
     }
 
     /// Changes a row or a timer without running the application's code. With access control on, this requires an admin.

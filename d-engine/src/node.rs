@@ -402,7 +402,7 @@ impl Node {
     /// The call lasts as long as the slowest replica needs to hash its state, at the rate of `repair.scrub_bytes_per_s`.
     ///
     /// # Errors
-    /// Returns [`ClientError::Unavailable`] without a leader, and `Rejected` if the leader runs a release without checks.
+    /// Returns [`ClientError::Unavailable`] without a leader.
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel the check.

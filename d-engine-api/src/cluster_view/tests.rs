@@ -270,5 +270,5 @@ async fn verify_does_not_return_a_verdict_that_predates_its_request() {
         report.check = index.map(|index| crate::CheckReport { index, ..Default::default() });
         Box::pin(async { Ok(report) })
     });
-    assert_eq!(observer.verify(|_| async { Ok(crate::Operated::new(10)) }).await.unwrap().index, 11);
+    assert_eq!(observer.verify(|| async { Ok(crate::Operated::new(10)) }).await.unwrap().index, 11);
 }

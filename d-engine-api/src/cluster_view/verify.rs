@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::ClusterObserver;
-use crate::{CheckReport, ClientError, Operated, Reason, Result};
+use crate::{CheckReport, ClientError, Operated, Result};
 
 /// How long a slow member may delay one poll.
 const PATIENCE: Duration = Duration::from_millis(300);
@@ -12,12 +12,11 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 impl ClusterObserver {
-    /// Implements `Node::verify` and `Client::verify`. `request` sends [`Operation::Check`](crate::Operation::Check), and receives the
-    /// leader's address if that is known.
+    /// Implements `Node::verify` and `Client::verify`. `request` sends [`Operation::Check`](crate::Operation::Check).
     ///
     /// All members are polled, because the verdict may stop any of them, including the leader.
     #[doc(hidden)]
-    pub async fn verify<F>(mut self, request: impl Fn(Option<String>) -> F) -> Result<CheckReport>
+    pub async fn verify<F>(mut self, request: impl Fn() -> F) -> Result<CheckReport>
     where
         F: Future<Output = Result<Operated>>,
     {
@@ -27,8 +26,8 @@ impl ClusterObserver {
         loop {
             let view = self.look(PATIENCE).await;
             let members = || view.nodes.iter().filter(|node| node.counts);
-            let reports = || members().filter_map(|node| Some((&node.address, node.report.as_ref().ok()?)));
-            let checks = reports().filter_map(|(_, report)| report.check.as_ref());
+            let reports = || members().filter_map(|node| node.report.as_ref().ok());
+            let checks = reports().filter_map(|report| report.check.as_ref());
             if after.is_none() {
                 earlier.extend(checks.clone().cloned());
             }
@@ -37,19 +36,14 @@ impl ClusterObserver {
             if let Some(check) = new.min_by_key(|check| check.index) {
                 return Ok(check.clone());
             }
-            let leaders = reports().filter(|(_, report)| report.status.is_leader() && report.status.failure.is_none());
-            let (term, address) = leaders.map(|(address, report)| (report.status.term, address.clone())).max().unzip();
+            let leaders = reports().filter(|report| report.status.is_leader() && report.status.failure.is_none());
+            let term = leaders.map(|report| report.status.term).max();
             // A new leader does not continue a check. Without a leader, the request fails and gives the reason.
             if term.is_none() || term != requested_in {
-                match request(address).await {
+                match request().await {
                     Ok(done) => (after, requested_in) = (Some(done.index.min(after.unwrap_or(u64::MAX))), term),
                     // The leader changed during the request, which is safe to repeat.
                     Err(ClientError::Unknown) if term.is_some() => {}
-                    Err(ClientError::Rejected { why: Reason::Malformed { .. } }) => {
-                        let why = "the leader runs a release that has no consistency checks; upgrade it, or transfer \
-                                   leadership to an upgraded node";
-                        return Err(Reason::Unsupported { why: why.to_owned() }.into());
-                    }
                     Err(error) => return Err(error),
                 }
             }

@@ -172,7 +172,7 @@ impl Connection {
         if status.is_leader() {
             return Ok(status);
         }
-        // A node of an older version answers also when it does not lead.
+        // The node may have stepped down since the confirmation.
         let leader = status.members.into_iter().find(|member| status.leader == Some(member.node));
         Err(ClientError::NotLeader {
             leader: leader.map(|member| LeaderHint { node: member.node, address: member.address }),
@@ -187,8 +187,7 @@ impl Connection {
         Ok(self.ask_for_status(v1::StatusRequest::default(), deadline).await?.certificate_expires_at)
     }
 
-    /// Everything that the node says about itself, with its last events. A node of an older version leaves out what it does not
-    /// know.
+    /// Everything that the node says about itself, with its last events.
     ///
     /// # Errors
     /// As [`Connection::read`].

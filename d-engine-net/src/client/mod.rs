@@ -29,8 +29,8 @@ use tonic::{Code, Status};
 
 use crate::api::{
     AccessToken, CheckReport, ClientError, ClusterObserver, Digest, Inspection, KeyValue, KvCalls, NodeReport,
-    NodeStatus, Operated, Operation, ReadMode, Reason, Reply, Result, SessionCalls, WatchStream, answer_of,
-    half_way_to, outcome_of,
+    NodeStatus, Operated, Operation, ReadMode, Reply, Result, SessionCalls, WatchStream, answer_of, half_way_to,
+    outcome_of,
 };
 use crate::network::Network;
 use crate::sync::lock;
@@ -422,7 +422,7 @@ impl Client {
     /// with only its clock readings.
     ///
     /// # Errors
-    /// `Rejected` with [`Unsupported`](crate::Reason::Unsupported) if the node's version does not support inspection.
+    /// `Rejected` with [`Unsupported`](crate::Reason::Unsupported) if the node is waiting to start.
     pub async fn inspect(&self, endpoint: &str, only_clocks: bool) -> Result<Inspection> {
         let (connection, node) =
             self.shared.relay_for(endpoint).unwrap_or_else(|| (self.shared.connection(endpoint), 0));
@@ -464,22 +464,12 @@ impl Client {
     /// The call lasts as long as the slowest replica needs to hash its state. The client's timeout applies to each request in it.
     ///
     /// # Errors
-    /// `Unavailable` without a leader, and `Rejected` with `Unsupported` if the leader runs a release without checks.
+    /// `Unavailable` without a leader.
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel the check.
     pub async fn verify(&self) -> Result<CheckReport> {
-        let request = |leader: Option<String>| async move {
-            match (self.operate(Operation::Check).await, leader) {
-                // A follower of an earlier release rejects the request instead of naming the leader.
-                (Err(ClientError::Rejected { why: Reason::Malformed { .. } }), Some(leader)) => {
-                    let deadline = Instant::now() + self.shared.options.timeout;
-                    self.shared.connection(&leader).operate(Operation::Check, false, deadline).await
-                }
-                (result, _) => result,
-            }
-        };
-        self.observe().verify(request).await
+        self.observe().verify(|| self.operate(Operation::Check)).await
     }
 
     /// Takes a snapshot on the node at `endpoint`, and returns once the snapshot is durable.

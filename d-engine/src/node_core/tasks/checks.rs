@@ -44,7 +44,7 @@ impl NodeCore {
     /// See [`Node::verify`](crate::Node::verify).
     pub(crate) async fn verify(self: &Arc<Self>) -> Result<CheckReport> {
         crate::node_core::reports::observing::observer(self)
-            .verify(|_| self.operate(Operation::Check, Forward::ToLeader))
+            .verify(|| self.operate(Operation::Check, Forward::ToLeader))
             .await
     }
 
