@@ -88,12 +88,10 @@ impl NodeReport {
             && matches!(self.failure_kind, Some(FailureKind::Backend | FailureKind::ReadOnly | FailureKind::DiskFull))
     }
 
-    /// Whether any of the node's certificates satisfies `test`. Older releases report only the first expiry.
+    /// Whether any of the node's certificates satisfies `test`.
     #[doc(hidden)]
     pub fn has_certificate(&self, test: impl Fn(&crate::CertificateStatus) -> bool) -> bool {
-        let all = self.listeners.iter().flat_map(|port| &port.certificates);
-        let first = self.certificate_expires_at.filter(|at| all.clone().all(|it| it.expires_at != *at));
-        all.chain(&first.map(|expires_at| crate::CertificateStatus { expires_at, ..Default::default() })).any(test)
+        self.listeners.iter().flat_map(|port| &port.certificates).any(test)
     }
 
     /// Names the certificate to which `certificate_expires_at` refers, as the subject of a sentence about the node.

@@ -228,12 +228,10 @@ groups:
           description: "New client connections are refused above 75 %. Raise the limit (ulimit -n, or LimitNOFILE= in systemd)."
 
       - alert: DEngineCertificateExpires
-        # A short-lived certificate alerts only in the last sixth of its lifetime. The second half covers releases that report only one certificate.
+        # A short-lived certificate alerts only in the last sixth of its lifetime.
         expr: |
           d_engine_net_listener_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600
             unless d_engine_net_listener_certificate_expiry_timestamp_seconds - time() > d_engine_net_listener_certificate_lifetime_seconds / 6
-          or d_engine_net_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600
-            unless on (instance, node) d_engine_net_listener_certificate_expiry_timestamp_seconds
         labels:
           severity: warning
         annotations:

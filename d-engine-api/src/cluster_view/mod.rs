@@ -275,9 +275,9 @@ impl NodeView {
         self.behind = leader.filter(|_| self.counts).map(|leader| leader.commit.saturating_sub(status.applied));
         let followed = leader.filter(|leader| self.counts && leader.node != status.node);
         let absent = followed.and_then(|leader| absence(status, leader));
-        let lag = leader.filter(|_| self.counts && absent.is_none()).and_then(|leader| lag(report, leader));
+        let lag = report.catching_up.as_ref().filter(|_| leader.is_some() && self.counts && absent.is_none());
         self.is_catching_up = lag.is_some();
-        let missing = absent.or(lag);
+        let missing = absent.or(lag.map(|why| format!("it {why}")));
         self.takes_part = self.counts && status.failure.is_none() && missing.is_none();
         let mut notes = Vec::new();
         notes.extend(missing.filter(|_| status.failure.is_none()).map(|why| format!("not participating: {why}")));
@@ -319,16 +319,6 @@ fn absence(status: &NodeStatus, leader: &NodeStatus) -> Option<String> {
         }
         Some(_) => None,
     }
-}
-
-/// Why a member could not complete a quorum now, if it could not.
-fn lag(report: &NodeReport, leader: &NodeStatus) -> Option<String> {
-    if let Some(why) = &report.catching_up {
-        return Some(format!("it {why}"));
-    }
-    // Older releases do not report that they are catching up. The two statuses are not simultaneous, so both must show the gap.
-    let matched = leader.members.iter().find(|member| member.node == report.status.node)?.matched?;
-    (matched.max(report.status.last) < leader.purged).then(|| "it is catching up: it needs a snapshot".to_owned())
 }
 
 fn leader(nodes: &[NodeView]) -> Option<&NodeStatus> {

@@ -97,7 +97,7 @@ impl ClusterView {
     fn check_note(&self) -> Option<ClusterNote> {
         const TOPIC: &str = "consistency";
         let Some(check) = self.last_check() else {
-            // Releases that report no priority run no checks.
+            // A node that is waiting to start reports no priority, and runs no checks.
             let runs_checks = self.reports().any(|(_, report)| report.leader_priority.is_some());
             let text = "no check has finished since the nodes started".to_owned();
             return runs_checks.then(|| ClusterNote::new(TOPIC, NoteLevel::Info, &[], text).unchecked_if(true));

@@ -190,7 +190,11 @@ fn learners_do_not_vote_and_a_joint_configuration_needs_both_majorities() {
 fn a_certificate_that_expires_soon_is_noted() {
     let note = |expires_at| {
         let mut answers = led();
-        answers[0].report.as_mut().unwrap().certificate_expires_at = Some(expires_at);
+        let report = answers[0].report.as_mut().unwrap();
+        let mut port = crate::ListenerStatus::new(crate::ListenerStatus::NODE, "a:1");
+        port.certificates.push(crate::CertificateStatus { role: "leaf".to_owned(), expires_at, ..Default::default() });
+        report.listeners.push(port);
+        report.certificate_expires_at = Some(expires_at);
         ClusterView::at(Duration::from_secs(1_000 * DAY_S), &answers).nodes[0].note.clone()
     };
     assert_eq!(note(1_031 * DAY_S), "");
@@ -221,12 +225,6 @@ fn a_follower_that_is_catching_up_adds_no_fault_tolerance() {
     answers[2].report.as_mut().unwrap().catching_up = Some("is catching up: it is 9 entries behind".into());
     let note = "not participating: it is catching up: it is 9 entries behind";
     assert_eq!(judged(&answers), (Some(0), true, note.into()));
-
-    // An older release reports nothing, but its log ends before the leader's starts.
-    let mut answers = led();
-    let leader = &mut answers[0].report.as_mut().unwrap().status;
-    (leader.purged, leader.members[1].matched, leader.members[2].matched) = (50, Some(50), Some(3));
-    assert_eq!(judged(&answers), (Some(0), true, "not participating: it is catching up: it needs a snapshot".into()));
 }
 
 #[test]

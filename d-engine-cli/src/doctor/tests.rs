@@ -391,7 +391,11 @@ fn every_certificate_has_days_left() {
     let with = |days: u64| {
         let mut nodes = healthy();
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs();
-        nodes[1].0.certificate_expires_at = Some(now + days * 24 * 60 * 60 + 60);
+        let mut leaf = CertificateStatus::default();
+        leaf.role = "leaf".to_owned();
+        leaf.expires_at = now + days * 24 * 60 * 60 + 60;
+        nodes[1].0.certificate_expires_at = Some(leaf.expires_at);
+        nodes[1].0.listeners[0].certificates.push(leaf);
         evidence(nodes, &[])
     };
     only(&with(3), Verdict::Problem, "certificates", "node 2: its certificate expires in 3 days");

@@ -93,7 +93,7 @@ pub(crate) fn report_from_wire(mut report: v1::NodeStatus) -> Result<NodeReport,
         member_levels: report.member_levels.drain(..).map(level_from_wire).collect::<Result<_, _>>()?,
         shared_settings: report.shared_settings.drain(..).map(|setting| (setting.key, setting.value)).collect(),
         failure_kind: match &*report.failure_kind {
-            "" => report.failure.as_deref().map(d_engine_api::FailureKind::of_text),
+            "" => report.failure.is_some().then_some(d_engine_api::FailureKind::Other),
             name => Some(d_engine_api::FailureKind::named(name)),
         },
         status: status_from_wire(report)?,
