@@ -143,9 +143,7 @@ async fn base(location: &Location, cluster: Option<u128>, seconds: u64) -> Resul
         print_error(format_args!("waiting for the leader to upload a base to {}", backup.url()));
     }
     let Ok(index) = tokio::time::timeout(Duration::from_secs(seconds), backup.request_base(cluster)).await else {
-        let why = format!(
-            "no new base was stored within {seconds} s; check that a leader of version 0.3.2 or later uploads there"
-        );
+        let why = format!("no new base was stored within {seconds} s; check that the leader uploads there");
         return Err(Failure::new(why).next("d-engine status"));
     };
     let index = index.map_err(|error| location.failure(&backup, &error))?;

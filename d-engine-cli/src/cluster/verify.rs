@@ -71,9 +71,7 @@ fn reason_of(report: &NodeReport, index: u64) -> String {
         (_, Some(why)) | (Some(d_engine_net::DigestReport { error: Some(why), .. }), _) => why,
         (Some(_), _) => "its digest was late, or has another scheme",
         (None, _) if report.status.applied < index => "it is behind",
-        (None, _) => {
-            "it runs a release without consistency checks, or restarted or installed a snapshot during the check"
-        }
+        (None, _) => "it restarted or installed a snapshot during the check",
     };
     why.to_owned()
 }

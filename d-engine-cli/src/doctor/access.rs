@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use d_engine::NodeConfig;
 use d_engine::state_machine::KEY_VALUE_MACHINE;
-use d_engine_net::{Exposure, InspectedSettings, ListenerStatus};
+use d_engine_net::{Exposure, ListenerStatus};
 
 use super::evidence::{Evidence, Examined, Untold};
 use super::finding::{Finding, named};
@@ -16,16 +16,12 @@ const CHECK: &str = "access";
 /// Judges the ports of a running cluster.
 pub(super) fn judge(evidence: &Evidence) -> Vec<Finding> {
     let mut exposed: BTreeMap<_, (Vec<u64>, BTreeSet<String>)> = BTreeMap::new();
-    let (mut protected, mut unreported) = (Vec::new(), Vec::new());
+    let mut protected = Vec::new();
     for node in &evidence.nodes {
         let access_control = is_on(node).or_else(|| is_access_on(evidence)).unwrap_or(false);
-        let mut ports = node.report.listeners.clone();
-        if ports.is_empty() {
-            unreported.push(node.node);
-            ports.extend(node.told.iter().map(|told| node_port(&told.inspection.settings)));
-        }
-        for port in &ports {
-            let Some(exposure) = exposure(port, &ports, access_control) else {
+        let ports = &node.report.listeners;
+        for port in ports {
+            let Some(exposure) = exposure(port, ports, access_control) else {
                 protected.push((port.is_local() && !access_control, protection(port, access_control)));
                 continue;
             };
@@ -39,14 +35,9 @@ pub(super) fn judge(evidence: &Evidence) -> Vec<Finding> {
         warning(&name, &place, exposure, "", !has_custom_machine(evidence)).of(nodes)
     };
     let mut findings: Vec<Finding> = exposed.into_iter().map(finding).collect();
-    if !unreported.is_empty() {
-        let found = format!("the etcd and HTTP ports of {} cannot be checked", named(&unreported));
-        findings.push(
-            Finding::warning(CHECK, found).of(unreported).advice("upgrade to a release that reports these ports"),
-        );
-    }
-    // A node that did not respond may have an open port. The check `members` reports that node.
-    let is_complete = evidence.view.nodes.iter().all(|node| node.report.is_ok());
+    // A node that did not respond, or is waiting to start, may have an open port. The check `members` reports that node.
+    let is_complete =
+        evidence.view.nodes.iter().all(|node| node.report.as_ref().is_ok_and(|it| !it.listeners.is_empty()));
     if findings.is_empty() && !protected.is_empty() && is_complete {
         let found = match protected.iter().all(|(is_only_local, _)| *is_only_local) {
             true => "the nodes listen on loopback addresses only".to_owned(),
@@ -129,12 +120,4 @@ fn is_on(node: &Examined) -> Option<bool> {
         Ok(told) => Some(told.inspection.access_control),
         Err(untold) => (*untold == Untold::Forbidden).then_some(true),
     }
-}
-
-/// The only port that an older release describes.
-fn node_port(settings: &InspectedSettings) -> ListenerStatus {
-    let mut port = ListenerStatus::new(ListenerStatus::NODE, &settings.listen);
-    port.tls_required = settings.tls_required;
-    port.client_certificates = settings.tls_required && settings.client_certificates;
-    port
 }

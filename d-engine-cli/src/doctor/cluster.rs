@@ -136,9 +136,8 @@ fn is_short_of_space(node: &NodeView) -> bool {
 }
 
 fn how_to_free_space(node: &NodeView) -> &'static str {
-    // An old version reports no name.
     match node.report.as_ref().map_or("", |report| &report.names.state_machine) {
-        "" | d_engine::state_machine::KEY_VALUE_MACHINE => {
+        d_engine::state_machine::KEY_VALUE_MACHINE => {
             "free up disk space: enlarge the volume, delete other files, or, if that can free enough, delete keys and compact the history"
         }
         _ => {
@@ -426,20 +425,11 @@ fn versions(evidence: &Evidence) -> Vec<Finding> {
         );
     }
     for node in &evidence.nodes {
-        let version = &node.report.status.version;
-        let id = node.node;
-        let (found, advice) = match &node.told {
-            // The check `access` reports a missing permission.
-            Ok(_) | Err(Untold::Forbidden) => continue,
-            Err(Untold::Old) => (
-                format!("node {id} runs {version}, which does not report host diagnostics"),
-                "upgrade the node, or check its disk, clock, memory and file descriptors manually",
-            ),
-            Err(Untold::Lost(why)) => {
-                (format!("node {id} did not report host diagnostics: {why}"), "run `d-engine doctor` again")
-            }
-        };
-        findings.push(Finding::warning(VERSIONS, found).of([id]).advice(advice));
+        // The check `access` reports a missing permission.
+        if let Err(Untold::Lost(why)) = &node.told {
+            let found = format!("node {} did not report host diagnostics: {why}", node.node);
+            findings.push(Finding::warning(VERSIONS, found).of([node.node]).advice("run `d-engine doctor` again"));
+        }
     }
     if let (true, Some(version)) = (findings.is_empty(), versions.keys().next()) {
         findings.push(Finding::ok(VERSIONS, format!("{} {version}", runs(&versions[version]))));

@@ -39,8 +39,6 @@ pub(super) struct Told {
 /// Why a node has told nothing about its machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Untold {
-    /// Its version does not know the question.
-    Old,
     /// Access control keeps it from this user.
     Forbidden,
     /// It did not answer this question.
@@ -86,9 +84,11 @@ async fn examine(client: &Client, address: &str) -> Result<Told, Untold> {
 impl From<ClientError> for Untold {
     fn from(error: ClientError) -> Self {
         match error {
-            ClientError::Rejected { why: Reason::Unsupported { .. } } => Self::Old,
             ClientError::Rejected { why: Reason::Access(_) } => Self::Forbidden,
-            ClientError::Unavailable { why } => Self::Lost(why),
+            // A node that is waiting to start responds with `Unsupported`.
+            ClientError::Unavailable { why } | ClientError::Rejected { why: Reason::Unsupported { why } } => {
+                Self::Lost(why)
+            }
             other => Self::Lost(other.to_string()),
         }
     }

@@ -37,7 +37,7 @@ fn with_advice(finding: Finding, view: &ClusterView) -> Finding {
                      hash map. To check again:"
                 }
                 _ => {
-                    "a node is not checked if it was catching up, runs an older release, or has a state machine \
+                    "a node is not checked if it was catching up, or has a state machine \
                      without a digest. To check again:"
                 }
             };

@@ -6,17 +6,11 @@ use super::finding::{Finding, named};
 const CHECK: &str = "settings";
 
 pub(super) fn judge(evidence: &Evidence) -> Option<Finding> {
-    let ids = |nodes: Vec<&Examined>| nodes.iter().map(|node| node.node).collect::<Vec<_>>();
-    let (silent, compared) = evidence.nodes.iter().partition(|node| node.report.shared_settings.is_empty());
-    let (silent, compared) = (ids(silent), ids(compared));
-    if evidence.nodes.len() < 2 {
+    // A node that is waiting to start reports no settings.
+    let reporting = evidence.nodes.iter().filter(|node| !node.report.shared_settings.is_empty());
+    let compared = Vec::from_iter(reporting.map(|node| node.node));
+    if compared.len() < 2 {
         return None;
-    }
-    if !silent.is_empty() {
-        let found =
-            format!("the settings of {} were not compared, because older releases do not report them", named(&silent));
-        let advice = "compare the configuration files manually, or upgrade the nodes";
-        return Some(Finding::warning(CHECK, found).of(silent).advice(advice));
     }
     let agree = evidence.view.notes().iter().all(|note| note.topic != CHECK);
     agree.then(|| Finding::ok(CHECK, format!("the cluster-wide settings are the same on {}", named(&compared))))

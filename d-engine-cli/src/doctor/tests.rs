@@ -76,12 +76,12 @@ fn only(evidence: &Evidence, verdict: Verdict, check: &str, found: &str) {
 }
 
 #[test]
-fn settings_that_differ_or_are_not_reported_are_a_warning() {
+fn settings_that_differ_are_a_warning_and_only_reported_ones_are_compared() {
     let mut nodes = healthy();
     nodes[2].0.shared_settings[0].1 = "1024".to_owned();
     only(&evidence(nodes.clone(), &[]), Verdict::Warning, "settings", "max_txn_ops is 1024 on node 3, but 128 on");
     nodes[2].0.shared_settings.clear();
-    only(&evidence(nodes, &[]), Verdict::Warning, "settings", "the settings of node 3 were not compared");
+    assert!(settings::judge(&evidence(nodes, &[])).unwrap().found.ends_with("the same on nodes 1 and 2"));
 }
 
 #[test]
@@ -273,12 +273,12 @@ fn voters_on_one_machine_fail_together() {
 #[test]
 fn nothing_is_guessed_about_a_node_that_does_not_tell() {
     let mut nodes = healthy();
-    nodes[1].1 = Err(Untold::Old);
+    nodes[1].1 = Err(Untold::Lost("timed out".to_owned()));
     only(
         &evidence(nodes.clone(), &[]),
         Verdict::Warning,
         "versions",
-        "node 2 runs 0.3.0, which does not report host diagnostics",
+        "node 2 did not report host diagnostics: timed out",
     );
     nodes[1].1 = Err(Untold::Forbidden);
     only(&evidence(nodes, &[]), Verdict::Warning, "access", "node 2 reports host diagnostics only to admins");
@@ -356,13 +356,13 @@ fn access_on_is_advised_only_where_it_works() {
 }
 
 #[test]
-fn ports_are_judged_without_an_admin_token_and_not_vouched_for_on_an_older_release() {
+fn ports_are_judged_without_an_admin_token_and_not_vouched_for_on_a_node_that_reports_none() {
     let mut cluster = listening(&[("node", "0.0.0.0:9081", false, false)], true);
     cluster.nodes.iter_mut().for_each(|node| node.told = Err(Untold::Forbidden));
     assert!(access::judge(&cluster)[0].found.contains("can pose as a node"));
     let mut nodes = healthy();
     nodes[1].0.listeners.clear();
-    only(&evidence(nodes, &[]), Verdict::Warning, "access", "ports of node 2 cannot be checked");
+    assert_eq!(access::judge(&evidence(nodes, &[])), []);
 }
 
 #[test]
@@ -443,7 +443,7 @@ fn a_node_that_has_not_started_is_neither_short_of_members_nor_empty() {
     let unstarted = |kind| {
         let mut report = NodeReport::new(NodeStatus { node: 3, failure: Some("why".into()), ..NodeStatus::default() });
         report.failure_kind = Some(kind);
-        (report, Err(Untold::Old))
+        (report, Err(Untold::Lost("unsupported".to_owned())))
     };
     let alone = judge(&evidence(vec![unstarted(d_engine::cluster::FailureKind::Other)], &[])).remove(0);
     assert!(alone.advice.unwrap().starts_with("if this lasts"));

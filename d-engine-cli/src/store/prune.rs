@@ -214,7 +214,7 @@ impl Prune {
 /// Accepts a report only if it is complete, and comes from the member's own data directory.
 fn accept(report: Option<NeededStores>, incarnation: u128) -> Result<NeededStores, String> {
     match report {
-        None => Err("it runs a version before 0.3.5".to_owned()),
+        None => Err("it did not report its stores".to_owned()),
         Some(report) if report.incarnation != incarnation => {
             Err("the node at its address uses another data directory".to_owned())
         }
