@@ -7,6 +7,9 @@ use d_engine_raft::{ChangeError, NodeId, Rejection};
 
 use super::{MembershipError, printable};
 
+/// Precedes the nodes in the refusal of a write for lack of space.
+const DISK_FULL_ON: &str = "the disk is full (no space left for more data on ";
+
 /// The result of a request.
 pub type Result<T, E = ClientError> = std::result::Result<T, E>;
 
@@ -244,15 +247,31 @@ impl ClientError {
         let (Self::Unavailable { why } | Self::Rejected { why: Reason::Unsupported { why } }) = self else {
             return None;
         };
-        // Released programs match on these variants, which carry only text.
+        // These variants carry only text.
         let mut kinds = why.split("; at ").map(crate::FailureKind::of_text);
         kinds.clone().all(crate::FailureKind::is_about_certificates).then(|| kinds.next())?
     }
 
-    /// Returns whether a request had no effect because a disk is full. The released protocol carries that only as text.
+    /// Returns whether a request had no effect because a disk is full. 0.3.6 sends that only as text.
     #[doc(hidden)]
     pub fn is_for_lack_of_space(&self) -> bool {
         matches!(self, Self::Unavailable { why } if crate::FailureKind::of_text(why) == crate::FailureKind::DiskFull)
+    }
+
+    /// Creates the refusal of a write because the disks of `nodes` are full. 0.3.6 parses the words in the parentheses.
+    #[doc(hidden)]
+    pub fn disk_full(nodes: &[NodeId], advice: &str) -> Self {
+        let nodes = Vec::from_iter(nodes.iter().map(|node| format!("node {node}"))).join(" and ");
+        Self::unavailable(format!("{DISK_FULL_ON}{nodes}), so the write had no effect. {advice}"))
+    }
+
+    /// Returns the nodes that an error from [`disk_full`](Self::disk_full) names, and none for any other error.
+    #[doc(hidden)]
+    pub fn full_nodes(&self) -> Vec<NodeId> {
+        let Self::Unavailable { why } = self else { return Vec::new() };
+        let named = why.split_once(DISK_FULL_ON).and_then(|(_, rest)| rest.split_once(')'));
+        let nodes = named.into_iter().flat_map(|(nodes, _)| nodes.split(" and "));
+        nodes.filter_map(|node| node.strip_prefix("node ")?.parse().ok()).collect()
     }
 
     /// Creates a `Rejected` error with [`Reason::Malformed`].

@@ -81,7 +81,7 @@ pub(super) async fn offer_secured(
 
 async fn next_answer(answers: &mut Streaming<v1::SnapshotAnswer>) -> Result<Answer, String> {
     match answers.message().await {
-        Ok(Some(v1::SnapshotAnswer { answer: Some(answer) })) => Ok(answer),
+        Ok(Some(v1::SnapshotAnswer { answer: Some(answer), .. })) => Ok(answer),
         Ok(Some(_)) => Err("the receiver sent an unrecognized response".to_owned()),
         Ok(None) => Err("the receiver closed the stream".to_owned()),
         Err(status) => Err(stream_end(&status)),

@@ -57,7 +57,7 @@ impl Retries {
                 self.refused = None;
                 self.has_begun = true;
             }
-            // The released protocol carries a refusal only as text.
+            // 0.3.6 sends a refusal only as text.
             Err(why) if FailureKind::of_text(why) == FailureKind::DiskFull => {
                 self.refused = Some((offer, now));
                 self.begun = None;

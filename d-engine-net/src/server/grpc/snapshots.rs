@@ -17,7 +17,7 @@ use crate::server::identity::PeerIdentity;
 use crate::sync::{Phase, Stop};
 use crate::wire::channel::stream_end;
 use crate::wire::convert::{
-    chunk_from_wire, chunk_to_wire, error_to_status, head_to_wire, log_id_to_wire, offer_from_wire,
+    chunk_from_wire, chunk_to_wire, error_to_status, head_to_wire, log_id_to_wire, offer_from_wire, refusal_kind,
 };
 use crate::wire::v1::fetched_snapshot::Part;
 use crate::wire::v1::snapshot_answer::Answer;
@@ -94,8 +94,9 @@ impl Transfer {
             Stage::Chunks(sink) => self.receive(sink).await,
             Stage::Over => return None,
         };
+        let refusal_kind = answer.as_ref().err().map(|why| refusal_kind(why)).unwrap_or_default();
         let answer = answer.unwrap_or_else(Answer::Refused);
-        Some((Ok(v1::SnapshotAnswer { answer: Some(answer) }), self))
+        Some((Ok(v1::SnapshotAnswer { answer: Some(answer), refusal_kind }), self))
     }
 
     async fn frame(&mut self) -> Result<Frame, String> {

@@ -6,7 +6,7 @@ use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::{Code, Status};
 
 use super::reasons::{reason_from_wire, reason_to_wire};
-use crate::api::{ClientError, LeaderHint, Reason};
+use crate::api::{ClientError, FailureKind, LeaderHint, Reason};
 use crate::wire::v1;
 use crate::wire::v1::error_detail as wire;
 
@@ -38,18 +38,29 @@ struct RpcAny {
 
 #[deny(clippy::wildcard_enum_match_arm, reason = "every variant needs a wire form")]
 pub(crate) fn error_to_detail(error: ClientError) -> v1::ErrorDetail {
+    let nodes = error.full_nodes();
     let error = match error {
         ClientError::NotLeader { leader } => wire::Error::NotLeader(wire::NotLeader {
             leader: leader.map(|LeaderHint { node, address }| v1::LeaderHint { node, address }),
         }),
         ClientError::Busy => wire::Error::Busy(wire::Busy {}),
         ClientError::Rejected { why } => wire::Error::Rejected(reason_to_wire(why)),
-        ClientError::Unavailable { why } => wire::Error::Unavailable(wire::Unavailable { why }),
+        ClientError::Unavailable { why } => {
+            wire::Error::Unavailable(wire::Unavailable { kind: refusal_kind(&why), nodes, why })
+        }
         ClientError::ShuttingDown => wire::Error::ShuttingDown(wire::ShuttingDown {}),
         ClientError::Unknown => wire::Error::Unknown(wire::Unknown {}),
         _ => wire::Error::Unknown(wire::Unknown {}),
     };
     v1::ErrorDetail { error: Some(error) }
+}
+
+/// The name of a refusal's kind, or nothing. Only a full disk is named, because other phrases can also occur in an address.
+pub(crate) fn refusal_kind(why: &str) -> String {
+    match FailureKind::of_text(why) {
+        kind @ FailureKind::DiskFull => kind.name().to_owned(),
+        _ => String::new(),
+    }
 }
 
 /// A detail that this build does not know leaves open whether the request was applied: `Unknown`.
@@ -60,7 +71,7 @@ pub(crate) fn detail_to_error(detail: v1::ErrorDetail) -> ClientError {
         },
         Some(wire::Error::Busy(_)) => ClientError::Busy,
         Some(wire::Error::Rejected(rejected)) => ClientError::Rejected { why: reason_from_wire(rejected) },
-        Some(wire::Error::Unavailable(wire::Unavailable { why })) => ClientError::Unavailable { why },
+        Some(wire::Error::Unavailable(wire::Unavailable { why, .. })) => ClientError::Unavailable { why },
         Some(wire::Error::ShuttingDown(_)) => ClientError::ShuttingDown,
         Some(wire::Error::Unknown(_)) | None => ClientError::Unknown,
     }
@@ -145,6 +156,28 @@ pub(crate) fn status_to_error(status: &Status) -> Option<ClientError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// 0.3.6 ignores the fields. It searches the text for `no space left`, and for ` on node N)` if only its leader is full.
+    #[test]
+    fn a_full_disk_is_sent_both_in_fields_and_in_the_words_that_the_previous_release_parses() {
+        let sent = |error| match error_to_detail(error).error {
+            Some(wire::Error::Unavailable(unavailable)) => unavailable,
+            other => panic!("{other:?}"),
+        };
+        for (nodes, words) in [(vec![12], "node 12"), (vec![1, 3], "node 1 and node 3")] {
+            let why =
+                format!("the disk is full (no space left for more data on {words}), so the write had no effect. Wait");
+            let error = ClientError::disk_full(&nodes, "Wait");
+            assert_eq!(sent(error), wire::Unavailable { why, kind: "disk_full".to_owned(), nodes });
+        }
+        let other = sent(ClientError::unavailable("no quorum (timed out on node 2)"));
+        assert!(other.kind.is_empty() && other.nodes.is_empty(), "{other:?}");
+
+        let no_room =
+            d_engine_core::space::refusal("installing a snapshot", 1, std::path::Path::new("snapshots")).to_string();
+        assert!(no_room.contains("no space left"), "{no_room}");
+        assert_eq!(refusal_kind(&no_room), "disk_full");
+    }
 
     fn errors() -> Vec<ClientError> {
         let hint = LeaderHint { node: 2, address: "b:2".to_owned() };

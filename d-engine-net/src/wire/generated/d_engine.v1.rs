@@ -1775,10 +1775,10 @@ pub struct AccessRights {
     pub admin: bool,
     #[prost(message, repeated, tag = "2")]
     pub grants: ::prost::alloc::vec::Vec<KeyGrant>,
-    /// May download snapshots, which contain all keys. Requires feature level 3.
+    /// May download snapshots, which contain all keys.
     #[prost(bool, tag = "3")]
     pub backup: bool,
-    /// May read the host diagnostics of nodes. Requires feature level 3.
+    /// May read the host diagnostics of nodes.
     #[prost(bool, tag = "4")]
     pub monitor: bool,
 }
@@ -2085,7 +2085,7 @@ pub mod access_client {
             self.inner.unary(req, path, codec).await
         }
         /// Gives a user a new token, and keeps the existing ones valid for an overlap. With an overlap, a lost response cannot lock the
-        /// user out. Requires feature level 3 on every member.
+        /// user out.
         pub async fn rotate_token(
             &mut self,
             request: impl tonic::IntoRequest<super::AccessRotateTokenRequest>,
@@ -2187,7 +2187,7 @@ pub mod access_server {
             tonic::Status,
         >;
         /// Gives a user a new token, and keeps the existing ones valid for an overlap. With an overlap, a lost response cannot lock the
-        /// user out. Requires feature level 3 on every member.
+        /// user out.
         async fn rotate_token(
             &self,
             request: tonic::Request<super::AccessRotateTokenRequest>,
@@ -2696,7 +2696,6 @@ pub struct AppCallRequest {
     #[prost(uint32, tag = "4")]
     pub since: u32,
     /// An idempotency key of 1 to 256 bytes. For 24 hours, the user's further calls with this key return the first result.
-    /// Nodes below feature level 4 ignore this field and `since`.
     #[prost(bytes = "bytes", optional, tag = "5")]
     pub key: ::core::option::Option<::prost::bytes::Bytes>,
 }
@@ -3280,7 +3279,7 @@ pub struct Operation {
     #[prost(bool, tag = "15")]
     pub forwarded: bool,
     /// The data directory of the member to promote, remove, replace or move: 16 bytes, most significant first; empty: any. The operation
-    /// is refused if the member has another one. Releases up to 0.3.4 ignore it.
+    /// is refused if the member has another one.
     #[prost(bytes = "bytes", tag = "16")]
     pub incarnation: ::prost::bytes::Bytes,
     #[prost(oneof = "operation::Operation", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
@@ -3345,7 +3344,7 @@ pub mod operation {
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct MakeSnapshot {}
     /// Asks the leader to start a consistency check, and does not wait for it. The verdict appears in the status of every member, with an
-    /// index higher than that of the response. Repeat the request if the leader changes first. Version 0.3.0 rejects this as malformed.
+    /// index higher than that of the response. Repeat the request if the leader changes first.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Check {}
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
@@ -3373,24 +3372,23 @@ pub struct Operated {
     /// Index of the configuration that is now in force, or of the snapshot's last entry; 0 for a transfer.
     #[prost(uint64, tag = "1")]
     pub index: u64,
-    /// After a replacement: the new member votes, or will be promoted. Releases up to 0.3.3 never set it.
+    /// After a replacement: the new member votes, or will be promoted.
     #[prost(bool, tag = "2")]
     pub will_vote: bool,
-    /// After an addition or a replacement: the new member's data directory, 16 bytes. Releases up to 0.3.4 never set it.
+    /// After an addition or a replacement: the new member's data directory, 16 bytes.
     #[prost(bytes = "bytes", tag = "3")]
     pub incarnation: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {
     /// Only a leader answers, once a quorum has confirmed that it leads: its members then include every change that was answered
-    /// before. Any other node answers NotLeader. Nodes up to version 0.3.0 may not know this, and answer at once.
+    /// before. Any other node answers NotLeader.
     #[prost(bool, tag = "1")]
     pub confirmed: bool,
     /// The answer includes the node's last events.
     #[prost(bool, tag = "2")]
     pub events: bool,
-    /// The member to query, for clients that cannot reach it; 0 means the node that receives the request. Releases that do not know this
-    /// field return their own status, so check the node id in the response.
+    /// The member to query, for clients that cannot reach it; 0 means the node that receives the request.
     #[prost(uint64, tag = "3")]
     pub node: u64,
 }
@@ -3479,7 +3477,7 @@ pub struct NodeStatus {
     /// If they were asked for: what has happened lately, as this node has seen it, the newest first.
     #[prost(message, repeated, tag = "26")]
     pub events: ::prost::alloc::vec::Vec<NodeEvent>,
-    /// The ports on which the node accepts connections; empty for releases that do not report them.
+    /// The ports on which the node accepts connections; empty while the node is starting.
     #[prost(message, repeated, tag = "27")]
     pub listeners: ::prost::alloc::vec::Vec<ListenerStatus>,
     /// The node's own quota; absent if it has none, for example because its data is on disk.
@@ -3491,7 +3489,7 @@ pub struct NodeStatus {
     /// The application that the node runs, if any.
     #[prost(message, optional, tag = "30")]
     pub app: ::core::option::Option<AppReport>,
-    /// The node's `raft.leader_priority`, from 0 to 255; absent for releases without priorities, which count as 100.
+    /// The node's `raft.leader_priority`, from 0 to 255; absent while the node is starting.
     #[prost(uint32, optional, tag = "33")]
     pub leader_priority: ::core::option::Option<u32>,
     /// The node's own measurement for the latest consistency check, which may still be running.
@@ -3509,7 +3507,7 @@ pub struct NodeStatus {
     /// The progress of the continuous backup; absent if the node runs none.
     #[prost(message, optional, tag = "38")]
     pub backup: ::core::option::Option<BackupReport>,
-    /// The kind of `failure`, such as `disk_full`, `damaged` or `diverged`; empty for releases that report only the text.
+    /// The kind of `failure`, such as `disk_full`, `damaged` or `diverged`; empty without a failure.
     #[prost(string, tag = "39")]
     pub failure_kind: ::prost::alloc::string::String,
     /// The running copies of members that the node has refused.
@@ -3524,16 +3522,16 @@ pub struct NodeStatus {
     /// The feature levels of the other members, as far as the node knows them.
     #[prost(message, repeated, tag = "54")]
     pub member_levels: ::prost::alloc::vec::Vec<MemberLevel>,
-    /// The node's values of the settings that should be the same on all members; empty for releases that do not report them.
+    /// The node's values of the settings that should be the same on all members; empty while the node is starting.
     #[prost(message, repeated, tag = "55")]
     pub shared_settings: ::prost::alloc::vec::Vec<Setting>,
-    /// The node's only failure is a nearly full disk, so it still votes and applies entries. Releases up to 0.3.3 never set it.
+    /// The node's only failure is a nearly full disk, so it still votes and applies entries.
     #[prost(bool, tag = "71")]
     pub is_only_nearly_full: bool,
     /// Why the node has no room to write a snapshot. This is not a failure: the node keeps serving, and its log grows.
     #[prost(string, optional, tag = "72")]
     pub snapshot_shortage: ::core::option::Option<::prost::alloc::string::String>,
-    /// The version of the node's state machine. Releases up to 0.3.5 never set it, and count as version 1.
+    /// The version of the node's state machine. Absent while the node is starting.
     #[prost(uint32, optional, tag = "80")]
     pub machine_version: ::core::option::Option<u32>,
     /// The lowest version of the state machine that can run on the node's data.
@@ -4111,8 +4109,7 @@ pub mod cluster_client {
             self.inner.unary(req, path, codec).await
         }
         /// What the asked node finds out about its machine, and how it reaches the other members: it asks them, for a second at most. Never
-        /// forwarded, and answered also without a leader. Requires the monitor permission. Nodes of version 0.3.0 may not
-        /// know this.
+        /// forwarded, and answered also without a leader. Requires the monitor permission.
         pub async fn inspect(
             &mut self,
             request: impl tonic::IntoRequest<super::InspectRequest>,
@@ -4165,8 +4162,7 @@ pub mod cluster_server {
             request: tonic::Request<super::Operation>,
         ) -> std::result::Result<tonic::Response<super::Operated>, tonic::Status>;
         /// What the asked node finds out about its machine, and how it reaches the other members: it asks them, for a second at most. Never
-        /// forwarded, and answered also without a leader. Requires the monitor permission. Nodes of version 0.3.0 may not
-        /// know this.
+        /// forwarded, and answered also without a leader. Requires the monitor permission.
         async fn inspect(
             &self,
             request: tonic::Request<super::InspectRequest>,
@@ -4488,6 +4484,12 @@ pub mod error_detail {
     pub struct Unavailable {
         #[prost(string, tag = "1")]
         pub why: ::prost::alloc::string::String,
+        /// `disk_full` if a disk is full. For other causes it is empty, or another name that `NodeStatus.failure_kind` can have.
+        #[prost(string, tag = "2")]
+        pub kind: ::prost::alloc::string::String,
+        /// For `disk_full`: the members that lack space, if they are known.
+        #[prost(uint64, repeated, tag = "3")]
+        pub nodes: ::prost::alloc::vec::Vec<u64>,
     }
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct ShuttingDown {}
@@ -5656,7 +5658,7 @@ pub struct Hello {
     pub protocol_min: u32,
     #[prost(uint32, tag = "2")]
     pub protocol_max: u32,
-    /// The newest command, entry and snapshot versions that the sender understands.
+    /// The newest command, entry and snapshot versions that the sender understands. A level below 4 is refused.
     #[prost(uint32, tag = "3")]
     pub feature_level: u32,
     /// Id of the cluster: 16 bytes, most significant first; all zero: belongs to none yet.
@@ -5671,12 +5673,6 @@ pub struct Hello {
     /// Random id of the sender's data directory: 16 bytes, most significant first.
     #[prost(bytes = "bytes", tag = "7")]
     pub incarnation: ::prost::bytes::Bytes,
-    /// Lower bound of election timeouts. Older nodes refuse another value than their own.
-    #[prost(uint64, tag = "8")]
-    pub election_timeout_min_ms: u64,
-    /// Assumed error of clock rates, in parts per million. Older nodes refuse another value than their own.
-    #[prost(uint32, tag = "9")]
-    pub clock_drift_ppm: u32,
     /// The node that this Hello is meant for; 0: not said.
     #[prost(uint64, tag = "10")]
     pub to: u64,
@@ -5939,7 +5935,7 @@ pub mod raft_message {
         #[prost(string, tag = "3")]
         pub address: ::prost::alloc::string::String,
     }
-    /// The history of a leader's log, which the receiver compares with its own committed entries. Releases up to 0.3.4 drop it.
+    /// The history of a leader's log, which the receiver compares with its own committed entries.
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Lineage {
         /// 16 bytes, most significant first.
@@ -6468,6 +6464,9 @@ pub struct SnapshotChunk {
 pub struct SnapshotEnd {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotAnswer {
+    /// With `refused`: `disk_full` if the receiver has no room for the snapshot. See `ErrorDetail.Unavailable.kind`.
+    #[prost(string, tag = "4")]
+    pub refusal_kind: ::prost::alloc::string::String,
     #[prost(oneof = "snapshot_answer::Answer", tags = "1, 2, 3")]
     pub answer: ::core::option::Option<snapshot_answer::Answer>,
 }

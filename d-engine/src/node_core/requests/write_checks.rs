@@ -104,19 +104,12 @@ impl NodeCore {
     }
 
     fn disk_is_full(&self, advice: &str) -> ClientError {
-        let nodes: Vec<_> = self.view.space.short_nodes(self.id()).iter().map(|node| format!("node {node}")).collect();
-        ClientError::unavailable(format!(
-            "the disk is full ({} for more data on {}), so the write had no effect. {advice}",
-            FailureKind::NO_SPACE_LEFT,
-            nodes.join(" and ")
-        ))
+        ClientError::disk_full(&self.view.space.short_nodes(self.id()), advice)
     }
 
     /// Whether a refusal names only the `leader`, so that it is about to hand over to a voter with room, such as this node.
     pub(crate) fn expects_handover(&self, leader: NodeId, refusal: &ClientError) -> bool {
-        // The released protocol carries the nodes only as text.
-        self.view.space.room().level != Level::Short
-            && matches!(refusal, ClientError::Unavailable { why } if why.contains(&format!(" on node {leader})")))
+        self.view.space.room().level != Level::Short && refusal.full_nodes() == [leader]
     }
 
     /// Returns a function that recognises the commands that add data.
