@@ -82,6 +82,7 @@ impl KvStateMachine {
         let reads = Reads::new(Arc::clone(&store), book);
         let holds = Arc::clone(&reads.paging.holds);
         let writer = Writer::new(&*store, &book, tables, saved_keys, &holds);
+        let history_layout = if writer.is_on_disk() { HistoryLayout::ByRevision } else { HistoryLayout::ByKey };
         let app = Attached::new(store.clone(), writer.applied());
         let watches = Watches::new(Arc::<SweptStore>::downgrade(&store), holds, &book, &saved_records);
         Ok(Self {
@@ -90,7 +91,7 @@ impl KvStateMachine {
             shared: Shared {
                 store,
                 cold_reads: ColdReads::new(),
-                history_layout: HistoryLayout::ByKey,
+                history_layout,
                 reads,
                 lease_clock,
                 watches,
@@ -146,17 +147,6 @@ impl KvStateMachine {
     #[must_use]
     pub fn with_view_memory(self, bytes: usize) -> Self {
         self.undo.bytes_max.store(bytes, Ordering::Relaxed);
-        self
-    }
-
-    /// Stores new history by revision, which saves two random writes per put. It has no effect on a store in memory.
-    ///
-    /// Version 0.3.3 and earlier refuse to open a store with such history. A node selects this for the data directories that it creates.
-    #[must_use]
-    pub fn with_history_by_revision(mut self) -> Self {
-        if self.writer.is_on_disk() {
-            self.shared.history_layout = HistoryLayout::ByRevision;
-        }
         self
     }
 

@@ -5,7 +5,7 @@
 //! | Name | Contents |
 //! |---|---|
 //! | `ACCESS` | The position of the last access change |
-//! | `HISTORY_BY_REVISION` | Selects the faster layout of the history |
+//! | `HISTORY_BY_REVISION` | Nothing. Versions 0.3.4 to 0.3.6 created it, and it is ignored |
 //! | `LINEAGE` | An outline of the committed history |
 //! | `MEMBER_LEVELS`, `MEMBER_LIMITS`, `MEMBER_QUOTAS` | The members' feature levels, size limits and quotas |
 //! | `ORIGIN` | The source of a copied state that no check has confirmed yet |

@@ -92,7 +92,7 @@ proptest! {
             store
         };
         let open = |store: &TestStore| {
-            let machine = machine_on(store.clone()).with_history_by_revision().with_watch_history(0);
+            let machine = machine_on(store.clone()).with_watch_history(0);
             machine.with_direct_deletions_max(direct_max).with_apply_budget(budget)
         };
         let by_key = machine();
@@ -182,10 +182,10 @@ fn get_at(key: &'static str, revision: u64) -> KvQuery {
 #[test]
 fn puts_and_transactions_of_cold_keys_write_nothing_by_key() {
     let store = TestStore::with_views();
-    let machine = machine_on(store.clone()).with_history_by_revision();
+    let machine = machine_on(store.clone());
     run(&machine, &[put("a", "without history")]);
     run(&machine, &[ON]);
-    assert_eq!(store.get(MARKER).unwrap(), None, "0.3.3 can open a store that has never had history");
+    assert_eq!(store.get(MARKER).unwrap(), None, "nothing is stored by revision yet");
     for round in 1..20 {
         run(&machine, &[put("a", "v"), txn(["b", "c"].map(|key| KvOp::Put(KvPut::new(key, "v"))))]);
         run(&machine, &[KvCommand::Compact { revision: 1 + 2 * round }]);
@@ -198,7 +198,7 @@ fn puts_and_transactions_of_cold_keys_write_nothing_by_key() {
 #[test]
 fn a_store_in_memory_keeps_its_layout() {
     let store = MemKvStore::new();
-    run(&machine_on(store.clone()).with_history_by_revision(), &[ON, put("a", "v")]);
+    run(&machine_on(store.clone()), &[ON, put("a", "v")]);
     assert_eq!(store.get(MARKER).unwrap(), None);
 }
 
@@ -215,7 +215,7 @@ impl StoreHooks for ListLookups {
 #[test]
 fn a_past_read_of_a_hot_key_takes_few_lookups() {
     let lookups = ListLookups::default();
-    let machine = machine_on(HookedStore::new(MemKvStore::new(), lookups.clone())).with_history_by_revision();
+    let machine = machine_on(HookedStore::new(MemKvStore::new(), lookups.clone()));
     run(&machine, &[ON]);
     run(&machine, &vec![put("hot", "v"); 500]);
     let counts = (1..500).map(|revision| {
@@ -229,7 +229,7 @@ fn a_past_read_of_a_hot_key_takes_few_lookups() {
 #[test]
 fn more_changed_keys_than_a_digest_remembers_give_the_same_digest_and_size() {
     let store = TestStore::with_views();
-    let by_revision = machine_on(store.clone()).with_history_by_revision();
+    let by_revision = machine_on(store.clone());
     let by_key = machine();
     let puts = |step| Vec::from_iter((0..5_000).step_by(step).map(|number| put(&format!("{number:04000}"), "v")));
     for machine in [&by_revision, &by_key] {
@@ -248,7 +248,7 @@ fn more_changed_keys_than_a_digest_remembers_give_the_same_digest_and_size() {
 #[test]
 fn a_broken_chain_is_reported_as_damage() {
     let store = TestStore::with_views();
-    let machine = machine_on(store.clone()).with_history_by_revision();
+    let machine = machine_on(store.clone());
     run(&machine, &[ON, put("a", "1"), put("a", "2"), put("a", "3")]);
     let lists = pairs(&store, KeyRange::new(&[4], &[5]));
     for damage in [WriteOp::Put(lists[1].0.clone(), lists[2].1.clone()), WriteOp::Delete(lists[1].0.clone())] {

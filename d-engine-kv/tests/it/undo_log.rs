@@ -39,6 +39,11 @@ impl KvStore for PlainStore {
         Ok(())
     }
 
+    /// Selects the same layout of the history as the file store has.
+    fn memory_bytes(&self) -> Option<u64> {
+        Some(0)
+    }
+
     fn with_view(&self, f: &mut dyn FnMut(&dyn KvView) -> Result<()>) -> Result<bool> {
         let view = self.0.lock().unwrap().clone();
         f(&view).map(|()| true)

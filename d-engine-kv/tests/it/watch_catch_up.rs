@@ -66,7 +66,7 @@ fn pause(machine: &KvStateMachine) -> mpsc::Sender<()> {
 fn with_history(buffer_bytes: usize) -> (KvStateMachine, Scans) {
     let scans = Scans::default();
     let machine = machine_on(HookedStore::new(MemKvStore::new(), scans.clone()));
-    let machine = machine.with_history_by_revision().with_watch_history(buffer_bytes);
+    let machine = machine.with_watch_history(buffer_bytes);
     write(&machine, &[KvCommand::HistoryLimit { keep_ms: Some(0) }]);
     (machine, scans)
 }

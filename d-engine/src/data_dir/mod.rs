@@ -3,7 +3,6 @@
 pub(crate) mod cluster_id;
 pub(crate) mod contents;
 pub(crate) mod engine_name;
-pub(crate) mod history_layout;
 pub(crate) mod identity_file;
 pub(crate) mod machine_name;
 pub(crate) mod members;

@@ -14,7 +14,6 @@ use crate::config::Engine;
 use crate::damage::unless_panic;
 use crate::data_dir::contents::check_unused;
 use crate::data_dir::engine_name::{engine_of, label, label_of, name_of, unknown_engine};
-use crate::data_dir::history_layout;
 use crate::data_dir::identity_file::Expected;
 use crate::data_dir::machine_name;
 use crate::data_dir::renewed::open_or_rebuild;
@@ -226,11 +225,7 @@ impl Parts {
                 tracing::debug!(%error, "cannot record the storage engine in the data directory");
             }
         } else if !backend.is_volatile {
-            let is_new = history_layout::is_new(dir);
             label(dir, backend.name).map_err(StartupStep::CreatingDirectory.failed())?;
-            if is_new && self.machine.is_none() && self.open_machine.is_none() {
-                history_layout::select_by_revision(dir).map_err(StartupStep::CreatingDirectory.failed())?;
-            }
         }
         self.hold_dir(&config)?;
         // Another backend may rename its directory while it opens it.
@@ -270,8 +265,6 @@ impl Parts {
             opened_data = Some(Arc::downgrade(&data));
             let machine = unless_panic(&kv, || KvStateMachine::from_arc(data));
             let machine = machine.map_err(StartupStep::OpeningMachine.failed())?;
-            let machine =
-                if history_layout::is_by_revision(dir) { machine.with_history_by_revision() } else { machine };
             let machine = machine.with_snapshot_compression(config.snapshot.compression.into());
             let machine = machine.with_value_len_max(config.limits.max_value_bytes);
             let machine = if backend.is_volatile { machine } else { machine.with_scratch_directory(dir) };

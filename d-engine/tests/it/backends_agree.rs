@@ -103,7 +103,7 @@ fn open(kind: &str, dir: &Path) -> KvStateMachine {
         "mem" => KvStateMachine::new(MemKvStore::new()),
         "file" => KvStateMachine::new(FileKvStore::open(dir).unwrap()),
         "redb" => KvStateMachine::new(Redb::open_data(&dir, &BackendOptions::default()).unwrap()),
-        _ => KvStateMachine::new(SledKvStore::open(dir).unwrap()).map(KvStateMachine::with_history_by_revision),
+        _ => KvStateMachine::new(SledKvStore::open(dir).unwrap()),
     }
     .unwrap()
 }

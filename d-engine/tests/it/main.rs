@@ -32,7 +32,6 @@ mod failing_storage;
 mod fresh_followers;
 mod fresh_snapshots;
 mod full_disks;
-mod history_layout;
 mod identity;
 mod key_value;
 mod large_commands;

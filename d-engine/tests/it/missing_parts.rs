@@ -162,8 +162,7 @@ impl Case {
         copy_dir(&original.join(self.stop), &dir).unwrap();
         self.take_parts(&dir, &away);
         // Only other members or `node.identity_file` can distinguish such a directory from a new one.
-        let looks_new =
-            names(&dir).iter().all(|name| name == "ENGINE" || name == "HISTORY_BY_REVISION" || name.ends_with(".tmp"));
+        let looks_new = names(&dir).iter().all(|name| name == "ENGINE" || name.ends_with(".tmp"));
         if looks_new && self.setup.size == 1 {
             return;
         }
