@@ -43,7 +43,7 @@ pub enum Operation {
         /// The new member's address, as `host:port`.
         address: String,
         /// Whether the leader promotes the new member to voter once it has caught up. It also does so if the old member was waiting
-        /// for its promotion. A leader of version 0.3.3 passes that on only to a member with the same id.
+        /// for its promotion.
         promote: bool,
     },
     /// Changes a member's address.
@@ -76,7 +76,7 @@ impl Operation {
     /// Restricts a promotion, removal, replacement or move to the member with this [`incarnation`](crate::MemberStatus::incarnation).
     ///
     /// If the member has another one by the time the request arrives, it is rejected with [`MembershipError::OtherIncarnation`].
-    /// Releases up to 0.3.4 ignore the restriction. For other operations, and for the incarnation 0, this does nothing.
+    /// For other operations, and for the incarnation 0, this does nothing.
     #[must_use]
     pub fn pinned(self, incarnation: u128) -> Self {
         match self {
@@ -102,9 +102,9 @@ pub struct Operated {
     /// Log index of the configuration entry now in effect, or of the snapshot's last entry. 0 for a leadership
     /// transfer. The check that [`Operation::Check`] requests has a higher index than this.
     pub index: u64,
-    /// After [`Operation::Replace`]: the new member votes, or will be promoted. Releases up to 0.3.3 never set it.
+    /// After [`Operation::Replace`]: the new member votes, or will be promoted.
     pub will_vote: bool,
-    /// After an addition or a replacement: the new member's incarnation. Otherwise, and from releases up to 0.3.4, it is 0.
+    /// After an addition or a replacement: the new member's incarnation. Otherwise it is 0.
     pub incarnation: u128,
 }
 

@@ -68,7 +68,7 @@ const NAMES: &[(FailureKind, &str)] = &[
     (FailureKind::CertificateRejected, "certificate_rejected"),
 ];
 
-/// Lower-case phrases from the messages of released versions. The first match wins.
+/// Lower-case phrases that identify a kind in a message. The first match wins.
 const PHRASES: [(&str, FailureKind); 13] = [
     ("differs from the majority", FailureKind::Diverged),
     (FailureKind::NO_SPACE_LEFT, FailureKind::DiskFull),
@@ -100,7 +100,7 @@ impl FailureKind {
         NAMES.iter().find(|(_, known)| *known == name).map_or(Self::Other, |(kind, _)| *kind)
     }
 
-    /// Classifies a failure of which only the message is known: one that version 0.3.1 or earlier has reported or stored, or that of
+    /// Classifies a failure of which only the message is known: one that version 0.3.1 or earlier has stored, or that of
     /// a [`ClientError::Unavailable`](crate::ClientError::Unavailable). Prefer [`NodeReport::failure_kind`](crate::NodeReport).
     pub fn of_text(message: &str) -> Self {
         let message = message.to_ascii_lowercase();

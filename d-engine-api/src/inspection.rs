@@ -24,7 +24,7 @@ pub struct Inspection {
     pub snapshot_failure: Option<String>,
     /// One message for each seed that belongs to another cluster, and for each other cluster that calls this node and lists its address.
     pub foreign_seeds: Vec<String>,
-    /// The stores on a server that the node needs. Versions before 0.3.5 do not report them.
+    /// The stores on a server that the node needs.
     pub stores: Option<NeededStores>,
 }
 

@@ -30,7 +30,7 @@ pub struct CertificateStatus {
     pub subject: String,
     /// When the certificate expires, in seconds since the Unix epoch.
     pub expires_at: u64,
-    /// When it became valid, or 0 for releases that do not report that.
+    /// When it became valid, in seconds since the Unix epoch.
     pub valid_from: u64,
 }
 

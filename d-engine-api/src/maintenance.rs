@@ -126,7 +126,7 @@ pub struct ScrubReport {
     pub bytes: u64,
     /// Damage that has not been repaired yet, with the file and the remedy.
     pub damage: Option<String>,
-    /// Why some of the data was not checked. Releases up to 0.3.4 never set it.
+    /// Why some of the data was not checked.
     pub skipped: Option<String>,
 }
 

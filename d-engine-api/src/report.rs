@@ -15,7 +15,7 @@ use super::{
 pub struct NodeReport {
     /// The node's status.
     pub status: NodeStatus,
-    /// The node's backend and state machine. Empty for releases that do not report them.
+    /// The node's backend and state machine. Empty while the node is starting.
     pub names: PartNames,
     /// When the first certificate on any port expires, CAs included, in seconds since the Unix epoch. `None` without TLS.
     pub certificate_expires_at: Option<u64>,
@@ -29,7 +29,7 @@ pub struct NodeReport {
     pub commit_micros_p99: Option<u64>,
     /// Recent events seen by this node, newest first.
     pub events: Vec<NodeEvent>,
-    /// The ports on which the node accepts connections. Empty for releases that do not report them.
+    /// The ports on which the node accepts connections. Empty while the node is starting.
     pub listeners: Vec<ListenerStatus>,
     /// The node's own quota. `None` if it has none, for example because its data is on disk.
     pub quota: Option<Quota>,
@@ -37,7 +37,7 @@ pub struct NodeReport {
     pub cluster_quota: Option<Quota>,
     /// The application that the node runs, if any.
     pub app: Option<AppReport>,
-    /// The node's `raft.leader_priority`. `None` for releases without priorities.
+    /// The node's `raft.leader_priority`. `None` while the node is starting.
     pub leader_priority: Option<u8>,
     /// The node's own measurement for the latest consistency check, which may still be running.
     pub digest: Option<DigestReport>,
@@ -51,7 +51,7 @@ pub struct NodeReport {
     pub backup: Option<BackupReport>,
     /// The kind of the failure in [`status`](Self::status), if there is one.
     pub failure_kind: Option<FailureKind>,
-    /// The node's only failure is a nearly full disk, so it still votes and applies entries. Releases up to 0.3.3 never set it.
+    /// The node's only failure is a nearly full disk, so it still votes and applies entries.
     pub is_only_nearly_full: bool,
     /// Why the node has no room to write a snapshot. This is not a failure: the node keeps serving, and its log grows.
     pub snapshot_shortage: Option<String>,
@@ -63,10 +63,9 @@ pub struct NodeReport {
     pub store_limits: d_engine_core::StoreLimits,
     /// The feature levels of the other members, as far as the node knows them.
     pub member_levels: Vec<MemberLevel>,
-    /// The keys and values of the settings that should be the same on all members. Empty for releases that do not report them.
+    /// The keys and values of the settings that should be the same on all members. Empty while the node is starting.
     pub shared_settings: Vec<(String, String)>,
-    /// The [version](d_engine_core::StateMachine::machine_version) of the node's state machine. `None` while the node is starting, and
-    /// for releases up to 0.3.5, which count as version 1.
+    /// The [version](d_engine_core::StateMachine::machine_version) of the node's state machine. `None` while the node is starting.
     pub machine_version: Option<u32>,
     /// The lowest version of the state machine that can run on the node's data. `None` if `machine_version` is.
     pub needed_machine_version: Option<u32>,

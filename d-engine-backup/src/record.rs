@@ -1,4 +1,4 @@
-//! Records: empty objects whose names tell the uploaders and readers of a backup about each other. Version 0.3.1 ignores them.
+//! Records: empty objects whose names tell the uploaders and readers of a backup about each other.
 //!
 //! ```text
 //! CLUSTER/writer/TERM-NODE-ID-INDEX.FACT

@@ -128,7 +128,7 @@ impl Raft {
         self.conflict_with_entry(start.prev).or_else(|| self.conflict_with_entry(start.first()))
     }
 
-    /// Checks the entries of the current leader. A leader of an older version sends no other evidence.
+    /// Checks the entries of the current leader. They are the only evidence if its lineage was lost.
     pub(crate) fn conflict_with_append(&self, append: &Append) -> Option<String> {
         let commit = self.known_commit();
         let overlap = append.entries.iter().map(|entry| entry.id()).take_while(|id| id.index <= commit);

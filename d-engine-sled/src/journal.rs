@@ -7,7 +7,7 @@
 //! the value length [`DELETED`]. It is stored in parts under their numbers (big-endian u32), and counts while part 0 exists.
 //!
 //! A store that the node rebuilds after a crash writes no record. It only sets the key [`UNRECORDED`] during a batch, so that a program
-//! that opens the store itself after the crash gets an error instead of a partial batch. Version 0.3.3 removes that key.
+//! that opens the store itself after the crash gets an error instead of a partial batch.
 
 use d_engine_core::{Error, Reader, Result};
 use sled::{IVec, Tree};

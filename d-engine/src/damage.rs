@@ -71,7 +71,7 @@ pub(crate) struct Marker {
     /// The repair began with [`Damage::Diverged`], which later stages do not show.
     pub(crate) has_diverged: bool,
     pub(crate) why: String,
-    /// The cluster that the node is rejoining, or 0 if that is unknown. It has its own file, which earlier versions ignore.
+    /// The cluster that the node is rejoining, or 0 if that is unknown. It has its own file.
     pub(crate) cluster: u128,
 }
 
@@ -79,7 +79,7 @@ const VERSION: &str = "d-engine repair 1";
 const VOTER: &str = " voter";
 /// Part of the reason in a marker if the running node has read its state twice, and has met the damage both times.
 pub(crate) const STATE_UNREADABLE: &str = "cannot read the state";
-/// Follows the later stages of a diverged replica. Version 0.3.1 cannot parse it, and rejoins.
+/// Follows the later stages of a diverged replica.
 const DIVERGED: &str = " diverged";
 const STAGES: [(&str, Stage); 8] = [
     ("state", Stage::Found(Damage::State)),

@@ -1,7 +1,7 @@
 //! The record that says which cluster a store's state belongs to.
 //!
 //! It is written in the same batch as the state, so it is in every checkpoint, on every backend. Its key follows all others, outside
-//! the ranges of snapshots and digests. Releases that do not know it never read it, and drop it when they install a snapshot.
+//! the ranges of snapshots and digests.
 
 use bytes::Bytes;
 use d_engine_core::{Error, KvStore, KvView, Result};

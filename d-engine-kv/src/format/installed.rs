@@ -10,7 +10,7 @@ use crate::format::layout::{APP_KEY, app_part_key};
 
 const SUBJECT: &str = "record of the installed application";
 const FORMAT: u8 = 1;
-/// Used only once the application has run on the leader, because releases below feature level 4 cannot read it.
+/// Used only once the application has run on the leader. Digests cover the record, so every replica must choose the same format.
 const FORMAT_ON_LEADER: u8 = 2;
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -17,7 +17,7 @@ const TENURE_DIVISOR: u64 = 4;
 /// divided by `SPACING_DIVISOR`. At the full interval, a round thus has at most 2,600 checkpoints of 24 bytes, even if the ages span ten years.
 const SPACINGS_PER_INTERVAL: u64 = 5;
 const SPACING_DIVISOR: i64 = 200;
-/// Up to this many leases each get their own checkpoint. That is exact, also for a leader of 0.3.4 or earlier, which derives no ages.
+/// Up to this many leases each get their own checkpoint. That is exact, whereas a derived age is an estimate.
 const EXACT_LEASES_MAX: usize = 1_000;
 
 /// The leader's schedule of checkpoints.

@@ -41,7 +41,7 @@ pub(crate) fn generate(
 /// Saves a checkpoint of the store between two chunks.
 pub(crate) fn save_checkpoint(shared: &Shared, writer: &Writer, dir: &Path) -> Result<SnapshotChecksum> {
     checkpoint::of(&*shared.store)?;
-    // Released versions cannot install a checkpoint with stubs.
+    // A checkpoint holds no stubs, so that its receiver needs no staging area.
     writer.settle(shared)?;
     let _no_writer = writer.live();
     checkpoint::save(&*shared.store, dir)

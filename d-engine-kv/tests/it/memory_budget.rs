@@ -271,7 +271,7 @@ proptest! {
             }
         }
         limited.flush().unwrap();
-        // A store in memory is read without regard to stubs, as by a released version.
+        // A store in memory is read without regard to stubs.
         prop_assert_eq!(digest(&machine_on(store.inner.clone())), digest(&reference));
         prop_assert_eq!(store.inner.scan(KeyRange::from(b"\x05st"), 1, Direction::Forward).unwrap(), []);
     }

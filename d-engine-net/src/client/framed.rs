@@ -27,7 +27,7 @@ const FIRST_LINE: &[u8] = b"client: d-engine\n";
 
 /// Why there is no pipeline on frames.
 pub(super) enum NotOpened {
-    /// The other side does not take frames: an older node, a proxy, or a node that says its refusal by gRPC.
+    /// The other side does not take frames: a proxy, or a node that says its refusal by gRPC.
     OnlyGrpc,
     /// The other side has accepted the connection and says nothing: a node that hangs, or a proxy that waits for HTTP.
     Silent,

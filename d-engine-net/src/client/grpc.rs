@@ -1,4 +1,4 @@
-//! A pipeline over a gRPC stream, for older nodes and for connections through a proxy.
+//! A pipeline over a gRPC stream, for connections through a proxy.
 
 use std::sync::Arc;
 

@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Time for a node to accept a watch.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Watches on one connection, at most; nodes of older versions serve 4,000.
+/// The maximum number of watches on one connection.
 const WATCHES_MAX: usize = 1000;
 /// Bytes of a watch that are sent before the watcher reads them; further messages stay at the node.
 const STREAM_WINDOW_LEN: u32 = 256 << 10;

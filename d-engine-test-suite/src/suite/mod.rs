@@ -36,7 +36,7 @@ pub trait Suite<B: Sync> {
     /// The name in reports, and in the jobs of other processes.
     const NAME: &'static str;
 
-    /// The laws that are newer than the `except` lists of released programs, and therefore pass if they cannot be checked.
+    /// The laws that are newer than an adaptor's `except` list may be, and therefore pass if they cannot be checked.
     const ADDED_LAWS: &'static [&'static str];
 
     /// Every law, in the order of the report.
@@ -109,7 +109,7 @@ pub fn check_law<S: Suite<B>, B: Sync>(name: &str, module_path: &str, builder: f
 /// Panics if the law is broken or was not checked.
 pub fn check_law_strictly<S: Suite<B>, B: Sync>(name: &str, module_path: &str, builder: fn() -> B) {
     let fix = "remove the cause, or add the law to the macro's `except` list, which marks its test as ignored";
-    // Released programs list neither the newer laws, nor the power cuts for which their server crashes.
+    // An `except` list stays valid after an upgrade. It may lack the newer laws, and the power cuts for which a server crashes.
     let is_added = S::ADDED_LAWS.contains(&name) || is_server_law(name);
     match summarized::<S, B>(name, module_path, builder) {
         Ok(Outcome::NotChecked { why }) if !is_added && why != crash::ONLY_KILLED => {

@@ -98,7 +98,7 @@ impl<'a> View<'a> {
 
     /// Encodes a row, event, timer or result, and fails the request unless it can be read back.
     pub(super) fn encode<T: Data>(&self, value: &T) -> Vec<u8> {
-        // A command that every replica runs must have the outcome that it has in releases without this check.
+        // A command that every replica runs is in the log, and its replay must have the same outcome as without this check.
         if matches!(&self.0, Source::Command(writes) if !writes.checks_values()) {
             return codec::encode(value);
         }

@@ -113,7 +113,7 @@ impl Checks {
                 }
             }
             Ok(Mark::Verdict { mut report, mut majority, version }) => {
-                // The leader has not allowed for this replica's version if it missed the replica, or runs a release up to 0.3.5.
+                // The leader has not allowed for this replica's version if it missed the replica.
                 let versions = &self.replica.view.versions;
                 if version != versions.own() || versions.spans_versions() {
                     majority = None;

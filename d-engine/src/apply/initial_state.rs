@@ -5,7 +5,7 @@
 //! | Begins after an [adoption](crate::recovery::adopt) | Is in the founder's snapshot | Receives that snapshot |
 //! | Begins at entry 1 | Is described by the first leader, in entry [`MARK_INDEX`] | Gets a snapshot when it is added, or stops at that entry |
 //!
-//! That entry is a no-op with a payload, which released versions skip and never write. A directory compares its state with it only once,
+//! That entry is a no-op with a payload, which an old log may lack. A directory compares its state with it only once,
 //! because a later version of the program may raise the initial state. The file `INITIAL_STATE` records the outcome.
 
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! The log entries of a consistency check, and the one that precedes the first command of a new version of the state machine.
 //!
-//! They are no-ops with a payload, which released versions store, replicate and skip. A payload that this version cannot decode is
+//! They are no-ops with a payload, which no state machine sees. A payload that this version cannot decode is
 //! skipped too.
 
 use bytes::{BufMut as _, Bytes};
@@ -52,7 +52,7 @@ impl Mark {
     /// `version u8 = 1 | tag u8`. A verdict continues with `index u64 | time u64 | verdict u8 | differing | unchecked`, where a list
     /// is `count u32 | node u64…`, and with `scheme u32 | sha256` if there is a majority. A confirmation continues with
     /// `index u64 | scheme u32 | sha256`, and `Needs` with `version u32`. For a state machine above version 1, a verdict has another
-    /// tag and starts with that `version u32`, so that releases up to 0.3.5 skip it. Numbers are little-endian.
+    /// tag and starts with that `version u32`. Numbers are little-endian.
     pub(crate) fn encode(&self) -> Bytes {
         let (report, majority, version) = match self {
             Self::Check => return Bytes::from_static(&[VERSION, CHECK]),

@@ -1,7 +1,7 @@
 //! The files in which a node remembers facts about the other members across restarts. They are only a cache.
 //!
 //! After the version, each line has a node ID and then an incarnation and a feature level, the limits on keys, values and entries, or
-//! a quota. Earlier versions read the first two files.
+//! a quota.
 
 use std::fs;
 use std::path::Path;

@@ -13,8 +13,7 @@
 //! Numbers are little-endian. The offset and size of the magic, version, length and checksum fields never change, so a reader can
 //! distinguish a newer format from corruption. Every byte is either covered by the trailer's checksum or compared with a fixed value.
 //!
-//! Version 0.3.0 refuses any flag and any longer header. To stay readable by it, an archive has names only if a custom state machine
-//! declares one. The key-value state machine is identified by its snapshot instead.
+//! An archive has names only if a custom state machine declares one. The key-value state machine is identified by its snapshot instead.
 
 mod seed;
 mod writer;

@@ -29,7 +29,7 @@ pub(crate) struct Retries {
     pub(super) has_begun: bool,
     /// The latest offer for which the replica had no room, and its time.
     pub(super) refused: Option<(SnapshotOffer, Instant)>,
-    /// It outlasts a success, because an older version confirms an installation before it accepts the following entries.
+    /// It outlasts a success, so that the owner of the transfers closes the file, on a thread that may block.
     pub(crate) begun: Option<Begun>,
     /// Held while the replica has yet to get all bytes of a snapshot that it was offered.
     pub(super) unfinished: Option<Arc<()>>,

@@ -1,6 +1,6 @@
 //! The learners that are meant to vote, which every replica remembers.
 //!
-//! A membership entry has no room for this, so the leader appends a no-op with a payload before it, which released versions skip.
+//! A membership entry has no room for this, so the leader appends a no-op with a payload before it.
 //! Each replica copies it to the file `PROMOTIONS`, because the log may be purged. A snapshot does not carry it, so the leader appends
 //! it again after each snapshot.
 

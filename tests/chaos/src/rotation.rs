@@ -109,7 +109,7 @@ struct Trial {
 impl Trial {
     async fn run(&self) -> Result<(), Ended> {
         let number = fastrand::u64(..);
-        // The name requires feature level 3 and is escaped in tokens.
+        // The name is escaped in tokens.
         let user = format!("chaos:holder {number}");
         let result = self.hold_and_rotate(&user, format!("{PREFIX}leased/{number}")).await;
         // A user that a fault leaves behind does no harm.

@@ -43,7 +43,7 @@ impl Executor {
         let mut writes = Writes::new();
         let expired_max = EXPIRED_PER_STEP + std::mem::take(&mut self.extra_keys);
         if self.app.next_expiry_ms.is_some_and(|at_ms| at_ms <= now_ms) {
-            // A leader of version 0.3.2 may have added keys that expire before `next_expiry_ms`.
+            // The data of version 0.3.2 may hold keys that expire before `next_expiry_ms`.
             let view = self.view();
             let keys = view.scan(EXPIRY, Some(AFTER_EXPIRY), Direction::Forward, expired_max + 1, Fetch::Keys);
             let deadline = |(key, _): &(Bytes, Bytes)| parse_digits(&key[EXPIRY.len()..]);

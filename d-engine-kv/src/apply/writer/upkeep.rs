@@ -14,7 +14,7 @@ const SWEEPS_PER_TICK: usize = 16;
 impl Writer {
     /// Makes the state durable, along with the figures and the watch history from which the next start resumes.
     pub(crate) fn flush(&self, shared: &Shared) -> Result<()> {
-        // Some released versions cannot open a store with pending deletions or staged values. Only a shortage leaves deletions pending.
+        // The size of the data is unknown while deletions are pending, also after the next start. Only a shortage leaves some.
         while self.sweep(shared, &|| true)? {}
         self.save_watch_history(shared);
         self.save_figures(shared);

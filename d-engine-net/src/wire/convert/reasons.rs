@@ -39,7 +39,7 @@ pub(super) fn reason_to_wire(why: Reason) -> wire::Rejected {
         Reason::Membership(error) => {
             wire::Rejected { membership: Some(membership_to_wire(error)), ..of(wire::Reason::Membership) }
         }
-        // The words are for clients of older versions.
+        // The text is for clients that do not know the kind of refusal.
         Reason::Access(error) => {
             wire::Rejected { access: Some(access_to_wire(&error)), ..because(wire::Reason::Access, error.to_string()) }
         }

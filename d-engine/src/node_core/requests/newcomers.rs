@@ -29,7 +29,7 @@ impl NodeCore {
                 );
                 Reason::Unsupported { why }.into()
             }),
-            // A released version reports nothing. It may well have the same rows, so it is added in any case.
+            // A member without a digest reports nothing. It may well have the same rows, so it is added in any case.
             None => {
                 if first.len > 0
                     && let Err(error) = self.purge_first_entry().await

@@ -48,7 +48,7 @@ impl NodeCore {
 
     /// Rejects a command of `version` unless the cluster already uses that version, or every member reports it now.
     ///
-    /// A follower does this too, because an older leader may not notice that the command is new to it.
+    /// A follower does this too, because a leader with an older state machine may not notice that the command is new to it.
     pub(super) async fn check_members_run(&self, version: u32) -> Result<()> {
         self.confirm_read(false).await?;
         if !self.is_new_version(version) {

@@ -121,7 +121,7 @@ pub(super) fn save(dir: &Path, record: &Record) -> Result<()> {
     sync_dir(dir)
 }
 
-/// Writes down which entry the snapshot's configuration is, in a file next to the record, which older versions read as well. Durable
+/// Writes down which entry the snapshot's configuration is, in a file next to the record. Durable
 /// with the record.
 pub(super) fn save_index(dir: &Path, index: u64) -> Result<()> {
     let path = dir.join(INDEX);

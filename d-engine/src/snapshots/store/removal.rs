@@ -14,7 +14,7 @@ impl SnapshotStore {
     }
 
     /// Removes the directories without metadata that are older than the snapshot that was just built. Nothing can load them. They are
-    /// left by a crash during a removal in place, which is how versions up to 0.3.3 removed every snapshot.
+    /// left by a crash during a removal in place, which a full disk can require, and which versions up to 0.3.3 always used.
     pub(super) fn remove_remnants(&self, built: LogId) {
         for path in entries(&self.dir).unwrap_or_default() {
             if let Some(name) = path.file_name().and_then(|name| name.to_str())
@@ -43,7 +43,7 @@ impl SnapshotStore {
         if !path.exists() {
             return Ok(());
         }
-        // Removals can run concurrently, so each has its own name. Earlier versions would load a name with a hyphen.
+        // Removals can run concurrently, so each has its own name.
         let discarded = self.dir.join(format!("{DISCARDED}_{}", name.replace('-', "_")));
         self.place.remove(&discarded)?;
         self.place.rename(&path, &discarded).map_err(io_error("discarding", &path))?;

@@ -88,7 +88,7 @@ struct Observation {
 }
 
 impl Priorities {
-    /// Returns the priority that `node` last reported. Releases without priorities have the default.
+    /// Returns the priority that `node` last reported.
     fn of(&self, node: NodeId) -> u8 {
         self.voters.get(&node).and_then(|voter| voter.priority).unwrap_or(NodeReport::DEFAULT_LEADER_PRIORITY)
     }
