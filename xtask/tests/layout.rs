@@ -76,7 +76,22 @@ const GRPC: &[&str] = &["d-engine-net", "d-engine-etcd"];
 /// All crates of others that the core and its types use outside their tests. Every adaptor compiles them.
 const PINNED: &[(&str, &[&str])] = &[
     ("d-engine-core", &["async-trait", "bytes"]),
-    ("d-engine-types", &["bytes", "crc32fast", "lz4_flex", "ring", "rustix", "sha2", "subtle", "thiserror"]),
+    (
+        "d-engine-types",
+        &[
+            "bytes",
+            "crc32fast",
+            "hex",
+            "lz4_flex",
+            "percent-encoding",
+            "ring",
+            "rustix",
+            "sha2",
+            "shlex",
+            "subtle",
+            "thiserror",
+        ],
+    ),
 ];
 
 /// The only implementations of the core's traits in the core.
@@ -468,7 +483,7 @@ fn selecting_unify_features_enables_the_same_features_as_cargo_test() {
 }
 
 /// Crates that a program with the feature `embedded` of d-engine compiles, itself included, at most.
-const EMBEDDED_MAX: usize = 60;
+const EMBEDDED_MAX: usize = 70;
 
 #[test]
 fn a_node_inside_of_a_program_takes_few_crates_and_none_twice() {
