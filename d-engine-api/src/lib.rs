@@ -38,6 +38,8 @@ mod snapshot;
 #[cfg(feature = "json")]
 mod status_json;
 #[doc(hidden)]
+pub mod text;
+#[doc(hidden)]
 pub mod trace;
 mod watch_queue;
 mod watcher;

@@ -58,10 +58,7 @@ impl Keys {
     }
 
     fn parse(bytes: Vec<u8>) -> Result<Self, String> {
-        let text = d_engine::text::decode(bytes).map_err(|why| match why == d_engine::text::UTF16 {
-            true => why,
-            false => format!("is not text; {MAKE_ONE}"),
-        })?;
+        let text = d_engine::text::decode(&bytes).map_err(|why| format!("{why}, or {MAKE_ONE}"))?;
         let lines = (1..).zip(text.lines().map(|line| line.split('#').next().unwrap_or_default().trim()));
         let key = |(number, line): (usize, &str)| {
             let wrong = || format!("has no key of 32 bytes in hexadecimal or Base64 on line {number}; {MAKE_ONE}");
@@ -232,10 +229,11 @@ mod tests {
         assert_eq!(keys.0[..], [[0xab; 32], [1; 32]]);
         assert!(!format!("{keys:?}").to_lowercase().contains("abab"));
         let utf16: Vec<u8> = hex.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(Keys::parse([b"\xff\xfe", &utf16[..]].concat()).unwrap().0[..], [[0xab; 32]]);
         for (bytes, cause) in [
             (format!("{hex}\n{}", &hex[2..]).into_bytes(), "on line 2"),
             (b"# nothing\n".to_vec(), "is empty"),
-            (vec![0xab; 32], "is not text"),
+            (vec![0xab; 32], "is not valid UTF-8 on line 1; save it as UTF-8, or generate a key"),
             (utf16, "UTF-16"),
         ] {
             let why = Keys::parse(bytes).unwrap_err();

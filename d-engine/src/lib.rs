@@ -417,7 +417,7 @@ pub use {data_dir::cluster_id::is_founded as is_founded_cluster, remote::Holder 
 pub use repair::RepairNotice;
 // For the binary, which reads text files as well.
 #[doc(hidden)]
-pub use util::text;
+pub use d_engine_api::text;
 
 /// File storage: a segmented write-ahead log and a checkpointed key-value store.
 #[cfg(feature = "embedded")]

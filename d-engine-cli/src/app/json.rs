@@ -35,7 +35,8 @@ pub(super) fn decode(bytes: &[u8]) -> Value {
 }
 
 pub(super) fn encode(text: &str) -> Result<Bytes, String> {
-    let value: Value = serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
+    let text = d_engine::text::decode(text.as_bytes()).map_err(|why| format!("the JSON value {why}"))?;
+    let value: Value = serde_json::from_str(&text).map_err(|error| {
         format!(r#"invalid JSON: {error}; write a variant as '{{"Name": {{"field": 1}}}}', or as '"Name"' if it has no fields"#)
     })?;
     if let Some(("$raw", digits)) = escape_in(&value) {

@@ -87,7 +87,7 @@ fn a_token_file_is_read_however_it_was_saved_and_never_repeated() {
     let cut = with_file(&admin.as_bytes()[..40]).failed(2, "64 hexadecimal digits");
     assert!(cut.err.contains("token") && !cut.err.contains(&admin[10..30]), "{cut:?}");
     let utf16: Vec<u8> = format!("\u{feff}{admin}").encode_utf16().flat_map(u16::to_le_bytes).collect();
-    with_file(&utf16).failed(2, "UTF-16");
+    with_file(&utf16).ok();
     let missing = server.run(&["access", "list", "--token-file", "no-such-file"]);
     assert!(missing.code == 2 && missing.err.contains("no-such-file"), "{missing:?}");
     // Another user of the machine would see it among the processes.

@@ -227,8 +227,9 @@ fn transactions_are_read_as_people_save_them() {
     assert_eq!(server.run(&["get", "name"]).ok(), "a b");
     txn(b"if\n value name = a#b\nthen\n delete name\n").failed(3, "the `else` branch ran");
     let utf16: Vec<u8> = "\u{feff}then\n put a 1\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
-    txn(&utf16).failed(2, "standard input is encoded as UTF-16; save it as UTF-8");
-    txn(b"then\n put a k\xe4se\n").failed(2, "line 2 contains the byte 0xe4");
+    txn(&utf16).ok();
+    assert_eq!(server.run(&["get", "a"]).ok(), "1");
+    txn(b"then\n put a k\xe4se\n").failed(2, "standard input is not valid UTF-8 on line 2");
 }
 
 #[test]

@@ -14,7 +14,8 @@ const MESSAGES_MAX: usize = 4_096;
 
 /// Returns the messages of a body in protobuf's encoding.
 pub(super) fn parse(kind: &MessageDescriptor, body: &[u8]) -> Result<Vec<Bytes>> {
-    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    let text = d_engine_api::text::decode(body).map_err(|why| Status::invalid_argument(format!("the body {why}")))?;
+    let body = text.as_bytes();
     // The parser's own lenient mode would also ignore an unknown enum name, and so change the meaning of the request.
     parse_with(body, |json| DynamicMessage::deserialize(kind.clone(), json)).or_else(|_| {
         parse_with(body, |json| {

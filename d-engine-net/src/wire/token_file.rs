@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::api::{AccessToken, ClientError, Result};
+use crate::api::{AccessToken, ClientError, Result, text};
 use crate::sync::lock;
 
 const REREAD_AFTER: Duration = Duration::from_millis(250);
@@ -45,5 +45,5 @@ fn read(path: &Path) -> Result<AccessToken, Box<dyn std::error::Error>> {
     if !path.metadata()?.is_file() {
         return Err("it is not a regular file".into());
     }
-    Ok(AccessToken::parse_any(&std::fs::read_to_string(path)?)?)
+    Ok(AccessToken::parse_any(&text::read(path)?)?)
 }

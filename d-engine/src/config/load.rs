@@ -8,12 +8,13 @@ mod syntax_hints;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use d_engine_api::text::decode;
+
 use super::key::{Key, key, keys, section_about};
 use super::options::{OPTIONS, option_name};
 use super::problem::Place;
 use super::value::Value;
 use super::{ConfigErrors, ConfigProblem, IdOrigin, NodeConfig, StorageOptions};
-use crate::util::text::decode;
 use file::File;
 use nearest::nearest;
 
@@ -82,7 +83,7 @@ impl NodeConfig {
     /// Same as [`load`](NodeConfig::load).
     pub fn from_toml(name: &str, text: &str) -> Result<Self, ConfigErrors> {
         let mut loader = Loader::default();
-        loader.read_text(name, text.into());
+        loader.read_text(name, text.as_bytes());
         loader.finish().map(|(config, _)| config)
     }
 
@@ -135,7 +136,7 @@ impl Loader {
         if let Some(path) = path {
             let name = path.display().to_string();
             match std::fs::read(path) {
-                Ok(bytes) => loader.read_text(&name, bytes),
+                Ok(bytes) => loader.read_text(&name, &bytes),
                 Err(error) => loader.problems.push(ConfigProblem::new("", format!("cannot read {name}: {error}"))),
             }
         }
@@ -151,7 +152,7 @@ impl Loader {
         loader
     }
 
-    fn read_text(&mut self, path: &str, bytes: Vec<u8>) {
+    fn read_text(&mut self, path: &str, bytes: &[u8]) {
         let text = match decode(bytes) {
             Ok(text) => text,
             Err(why) => return self.problems.push(ConfigProblem::new("", format!("the file {path} {why}"))),
@@ -339,7 +340,7 @@ request_timeout_ms = -1
 id = 1
 ";
         let mut loader = Loader::default();
-        loader.read_text("node.toml", text.into());
+        loader.read_text("node.toml", text.as_bytes());
         loader.set("raft.max_message_bytes", &Value::Text("many".into()), Place::Override);
         let shown = loader.finish().unwrap_err().to_string();
         for part in [
@@ -371,7 +372,8 @@ id = 1
         assert_eq!(load(b"[node]\nid = \"7\"\n"), Ok(7));
         assert_eq!(load(b"\t[ Node ]\n\tID\t=\t7\n"), Ok(7));
         let utf16: Vec<u8> = "\u{feff}[node]\nid = 7\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        assert!(load(&utf16).unwrap_err().contains("node.toml is encoded as UTF-16; save it as UTF-8"));
+        assert_eq!(load(&utf16), Ok(7));
+        assert!(load(b"[node]\n# k\xe4se\n").unwrap_err().contains("node.toml is not valid UTF-8 on line 2"));
     }
 
     #[test]

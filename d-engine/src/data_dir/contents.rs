@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 
 use crate::StartupError;
 use crate::file_names::{KV, LOG, MACHINE, Role, SEAL, role_of};
-use crate::util::text::is_utf16;
 
 const DATA_EXTENSIONS: &[&str] = &["db", "mdb", "redb", "sqlite", "sqlite3", "sst", "wal"];
 const OTHER_EXTENSIONS: &[&str] = &[
@@ -76,7 +75,7 @@ fn is_data(path: &Path) -> bool {
     {
         return false;
     }
-    let has_byte_order_mark = is_utf16(&start) && start[0] >= 0xfe;
+    let has_byte_order_mark = encoding_rs::Encoding::for_bom(&start).is_some();
     let is_text = has_byte_order_mark || start.iter().all(|byte| *byte >= b'\t');
     !is_text && !OTHER_SIGNATURES.iter().any(|signature| start.starts_with(signature))
 }

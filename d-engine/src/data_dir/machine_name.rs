@@ -19,7 +19,6 @@ use crate::error::StartupStep;
 pub(crate) use crate::file_names::MACHINE;
 use crate::snapshots::store::SnapshotStore;
 use crate::util::fs::{read_optional, replace};
-use crate::util::text;
 
 const NAME_LEN_MAX: usize = 64;
 /// How much of the log is read to classify a directory without a name.
@@ -113,7 +112,7 @@ pub(crate) fn record(dir: &Path, name: &str) -> Result<(), Error> {
 /// Reads a file that holds one name, which an operator may have edited.
 fn read(path: &Path) -> Result<Option<String>, Error> {
     let Some(bytes) = read_optional(path)? else { return Ok(None) };
-    let name = text::decode(bytes).map_err(|why| Error::invalid(format!("{} {why}", path.display())))?;
+    let name = d_engine_api::text::decode(&bytes).map_err(|why| Error::invalid(format!("{} {why}", path.display())))?;
     Ok(Some(name.trim().to_owned()).filter(|name| !name.is_empty()))
 }
 

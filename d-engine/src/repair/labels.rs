@@ -81,8 +81,7 @@ fn intended_engine(dir: &Path, parts: &Parts) -> Option<&'static str> {
 /// Whether `ENGINE` holds something that neither a backend nor a person would have written.
 pub(super) fn is_engine_garbled(dir: &Path) -> bool {
     let Ok(found) = fs::read(dir.join(ENGINE)) else { return false };
-    let is_text = |text: &str| !text.trim().contains(char::is_control);
-    !std::str::from_utf8(&found).is_ok_and(is_text) && !crate::util::text::is_utf16(&found)
+    !d_engine_api::text::decode(&found).is_ok_and(|text| !text.trim().contains(char::is_control))
 }
 
 #[cfg(test)]
@@ -96,6 +95,7 @@ mod tests {
             (&b"file\n"[..], None, false),
             (b"file ", None, false),
             (b"paper\n", None, false),
+            (b"\xff\xfem\0e\0m\0", None, false),
             (b"fime\n", Some("file"), false),
             (b"rocksdb\x8a", Some("rocksdb"), true),
             (b"\x93\x01\xc4\x11\x07", None, true),

@@ -11,7 +11,6 @@ pub(crate) mod queue;
 pub(crate) mod spans;
 #[cfg(test)]
 pub(crate) mod test_hooks;
-pub mod text;
 pub(crate) mod threads;
 pub(crate) mod trace;
 

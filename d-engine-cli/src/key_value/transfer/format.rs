@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io::{BufReader, Cursor, Read};
+use std::io::{BufReader, Read};
 
 use base64::Engine as _;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use bytes::Bytes;
 use clap::Args;
-use d_engine::text;
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use serde::de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
@@ -24,7 +24,6 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
-const MARK: &[u8] = b"\xef\xbb\xbf";
 /// Fields that describe the source store's history. Dropping them needs no note.
 const METADATA: [&str; 6] = ["create_revision", "mod_revision", "version", "CreateIndex", "ModifyIndex", "LockIndex"];
 /// Consul's name for the namespace or partition of a key that has none.
@@ -76,20 +75,10 @@ fn in_json(bytes: &[u8]) -> (Option<&str>, Option<String>) {
 ///
 /// # Errors
 /// The input is invalid or `accept` rejects a key. The message has the form `name:3:17: cause`.
-pub(super) fn read(
-    name: &str,
-    mut input: impl Read,
-    conversion: Conversion,
-    accept: Accept<'_>,
-) -> Result<Notes, String> {
-    let mut beginning = Vec::new();
-    let read = input.by_ref().take(MARK.len() as u64).read_to_end(&mut beginning);
-    read.map_err(|error| format!("cannot read {name}: {error}"))?;
-    if text::is_utf16(&beginning) {
-        return Err(format!("{name} {}", text::UTF16));
-    }
-    let beginning = beginning.strip_prefix(MARK).unwrap_or(&beginning);
-    let mut json = serde_json::Deserializer::from_reader(BufReader::new(Cursor::new(beginning).chain(input)));
+pub(super) fn read(name: &str, input: impl Read, conversion: Conversion, accept: Accept<'_>) -> Result<Notes, String> {
+    // UTF-8 passes through, so that the JSON parser reports an invalid byte instead of receiving a replacement character.
+    let input = DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(input);
+    let mut json = serde_json::Deserializer::from_reader(BufReader::new(input));
     let mut reader = Reader { conversion, accept, notes: Notes::default(), scope: None };
     let mut is_empty = true;
     while json.end().is_err() {
@@ -112,8 +101,8 @@ fn described(name: &str, error: &serde_json::Error) -> String {
             "; the file is not valid UTF-8. Convert it to UTF-8 and try again"
         }
         Category::Syntax if line == 1 && column <= 2 => {
-            "; the input must be JSON from `d-engine export`, `consul kv export` or `etcdctl get -w json`. For an etcd \
-             snapshot, use `d-engine import etcd --snapshot`"
+            "; the input must be JSON from `d-engine export`, `consul kv export` or `etcdctl get -w json`, in UTF-8 or in \
+             UTF-16 with a byte-order mark. For an etcd snapshot, use `d-engine import etcd --snapshot`"
         }
         _ => "",
     };
@@ -468,6 +457,10 @@ mod tests {
         for text in ["\u{feff}{\"key\":\"a\",\"value\":\"1\"}\r\n\r\n", "\n\n  {\"key\": \"a\", \"value\": \"1\"}"] {
             assert_eq!(pairs(text).unwrap(), ["a=1"], "{text:?}");
         }
+        for order in [u16::to_le_bytes, u16::to_be_bytes] {
+            let utf16: Vec<u8> = "\u{feff}{\"key\":\"ä\",\"value\":\"1\"}\r\n".encode_utf16().flat_map(order).collect();
+            assert_eq!(pairs(utf16).unwrap(), ["ä=1"]);
+        }
     }
 
     #[test]
@@ -493,7 +486,9 @@ mod tests {
         }
         assert!(pairs("colour\nblue\n").unwrap_err().contains("etcdctl get -w json"));
         let utf16: Vec<u8> = good.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        assert!(pairs([b"\xff\xfe", &utf16[..]].concat()).unwrap_err().contains("UTF-16"));
-        assert!(pairs(utf16).unwrap_err().contains("UTF-16"));
+        assert!(pairs(utf16).unwrap_err().contains("UTF-16 with a byte-order mark"));
+        assert!(
+            pairs(b"\xef\xbb\xbf{\"key\":\"k\xe4se\",\"value\":\"\"}").unwrap_err().contains("Convert it to UTF-8")
+        );
     }
 }

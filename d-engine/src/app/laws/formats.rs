@@ -60,14 +60,13 @@ pub(super) fn key_types(schemas: &Schemas) -> String {
 
 /// Keys carry no type, so the bytes of one type often decode as another, with a different value.
 pub(super) fn check_key_types(schemas: &Schemas, file: &Path) -> Result<(), Violation> {
-    let recorded = match std::fs::read_to_string(file) {
+    let recorded = match d_engine_api::text::read(file) {
         Ok(text) => text,
         // Version 0.3.1 did not write this file.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(format!("cannot read {}: {error}", file.display()).into()),
     };
-    let recorded: Vec<_> =
-        recorded.trim_start_matches('\u{feff}').lines().filter_map(|line| line.trim().split_once(' ')).collect();
+    let recorded: Vec<_> = recorded.lines().filter_map(|line| line.trim().split_once(' ')).collect();
     for (table, now) in schemas.values().map(|schema| (schema.table, without_paths(schema.key))) {
         if let Some((_, before)) = recorded.iter().find(|(name, _)| *name == table)
             && !recorded.contains(&(table, &now))

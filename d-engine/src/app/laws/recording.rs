@@ -105,8 +105,9 @@ impl<A: App> Laws<A> {
 
     /// An older replica fails on a variant that it does not know, and ignores such a field.
     fn check_names(&self, file: &Path, version: u32) -> Result<(), Violation> {
-        let text = fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
-        let known: BTreeSet<&str> = text.trim_start_matches('\u{feff}').lines().map(str::trim).collect();
+        let text =
+            d_engine_api::text::read(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+        let known: BTreeSet<&str> = text.lines().map(str::trim).collect();
         for command in self.commands().filter(|command| A::since(command) <= version) {
             let mut new = names::of(&command);
             new.retain(|name| !known.contains(name.as_str()));
