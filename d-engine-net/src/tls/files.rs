@@ -7,9 +7,10 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::pem::SectionKind;
 
 use super::certificate::Certificate;
-use super::pem::{self, Block, Kind};
+use super::pem::{self, Block};
 use super::signed::{SEQUENCE, elements, elements_of_file, fields};
 
 /// Maximum size of a file. An operating system's CA bundle is about 200 KB.
@@ -64,18 +65,16 @@ impl PemFile<'_> {
             let found: Option<Vec<_>> = elements.into_iter().map(Certificate::parse).collect();
             return found.ok_or_else(|| self.error("is in DER format but is not a certificate"));
         }
-        let blocks = self.blocks()?;
-        if has(&blocks, Kind::Pkcs7) {
-            return Err(self.convert("is in PKCS#7 format", "pkcs7 -print_certs"));
-        }
-        let wanted = blocks.iter().filter(|block| matches!(block.kind, Kind::Certificate | Kind::TrustedCertificate));
+        let text = self.text()?;
+        let blocks = self.blocks(&text)?;
+        let wanted = blocks.iter().filter(|block| block.kind == SectionKind::Certificate);
         let found = wanted.map(|block| self.certificate(block)).collect::<Result<Vec<_>, _>>()?;
         let why = match () {
             () if !found.is_empty() => return Ok(found),
-            () if has(&blocks, Kind::Request) => {
+            () if has(&blocks, SectionKind::Csr) => {
                 "contains a certificate signing request, not a certificate; use the certificate issued by the CA"
             }
-            () if has(&blocks, Kind::Key) || has(&blocks, Kind::EncryptedKey) => {
+            () if text.contains("PRIVATE KEY-----") => {
                 "contains a private key but no certificate; the certificate and key files may be swapped"
             }
             () => "contains no certificate; expected a -----BEGIN CERTIFICATE----- line",
@@ -86,11 +85,10 @@ impl PemFile<'_> {
     fn certificate(&self, block: &Block) -> Result<Certificate, String> {
         /// The tag of the list of rejected uses in OpenSSL's trust settings.
         const REJECTED: u8 = 0xa0;
-        let der = block.decode().map_err(|why| self.invalid(why))?;
         let line = block.line;
-        let parsed = match (block.kind, elements(&der).as_deref()) {
-            (_, Some([certificate])) => Certificate::parse(certificate),
-            (Kind::TrustedCertificate, Some([certificate, settings])) => {
+        let parsed = match elements(&block.der).as_deref() {
+            Some([certificate]) => Certificate::parse(certificate),
+            Some([certificate, settings]) if block.has_trust_settings => {
                 if fields(settings).unwrap_or_default().iter().any(|field| field.starts_with(&[REJECTED])) {
                     return Err(self.error(format_args!(
                         "marks the certificate on line {line} as distrusted; remove that certificate from the file"
@@ -109,8 +107,9 @@ impl PemFile<'_> {
             let found: Result<_, _> = elements.into_iter().map(|der| PrivateKeyDer::try_from(der.to_vec())).collect();
             return found.map_err(|_| self.error("is in DER format but is not an unencrypted private key"));
         }
-        let blocks = self.blocks()?;
-        if has(&blocks, Kind::EncryptedKey) {
+        let text = self.text()?;
+        let blocks = self.blocks(&text)?;
+        if text.contains("-----BEGIN ENCRYPTED") || text.contains(pem::ENCRYPTION_HEADER) {
             let (from, to) = (self.argument(""), self.argument(".plain"));
             return Err(self.error(format_args!(
                 "is encrypted, and encrypted keys are not supported; decrypt it with: openssl pkey -in {from} -out {to}"
@@ -118,15 +117,18 @@ impl PemFile<'_> {
         }
         // The content determines the format, because some tools write the wrong label.
         let key = |block: &Block| {
-            let der = block.decode().map_err(|why| self.invalid(why))?;
-            PrivateKeyDer::try_from(der)
+            PrivateKeyDer::try_from(block.der.clone())
                 .map_err(|_| self.invalid(format_args!("the key that begins on line {} is damaged", block.line)))
         };
-        let found = blocks.iter().filter(|block| block.kind == Kind::Key).map(key).collect::<Result<Vec<_>, _>>()?;
+        let kinds = [SectionKind::PrivateKey, SectionKind::RsaPrivateKey, SectionKind::EcPrivateKey];
+        let found =
+            blocks.iter().filter(|block| kinds.contains(&block.kind)).map(key).collect::<Result<Vec<_>, _>>()?;
         let why = match () {
             () if !found.is_empty() => return Ok(found),
-            () if has(&blocks, Kind::SshKey) => "contains an SSH key; use the private key of the TLS certificate",
-            () if has(&blocks, Kind::Certificate) => {
+            () if text.contains("-----BEGIN OPENSSH") => {
+                "contains an SSH key; use the private key of the TLS certificate"
+            }
+            () if has(&blocks, SectionKind::Certificate) => {
                 "contains a certificate but no private key; the certificate and key files may be swapped"
             }
             () => "contains no private key; expected a -----BEGIN PRIVATE KEY----- line",
@@ -140,12 +142,19 @@ impl PemFile<'_> {
             let lists = elements.into_iter().filter(|der| Certificate::parse(der).is_none());
             return Ok(lists.map(<[u8]>::to_vec).collect());
         }
-        let lists = self.blocks()?.into_iter().filter(|block| block.kind == Kind::RevocationList);
-        lists.map(|block| block.decode().map_err(|why| self.invalid(why))).collect()
+        let lists = self.blocks(&self.text()?)?.into_iter().filter(|block| block.kind == SectionKind::Crl);
+        Ok(lists.map(|block| block.der).collect())
     }
 
-    fn blocks(&self) -> Result<Vec<Block>, String> {
-        pem::blocks(self.content).map_err(|why| self.invalid(why))
+    fn text(&self) -> Result<String, String> {
+        pem::text(self.content).map_err(|why| self.invalid(why))
+    }
+
+    fn blocks(&self, text: &str) -> Result<Vec<Block>, String> {
+        if text.contains("-----BEGIN PKCS7") || text.contains("-----BEGIN CMS") {
+            return Err(self.convert("is in PKCS#7 format", "pkcs7 -print_certs"));
+        }
+        pem::blocks(text).map_err(|why| self.invalid(why))
     }
 
     /// Returns the elements of a DER file, or `None` if the file is text.
@@ -189,6 +198,6 @@ impl PemFile<'_> {
     }
 }
 
-fn has(blocks: &[Block], kind: Kind) -> bool {
+fn has(blocks: &[Block], kind: SectionKind) -> bool {
     blocks.iter().any(|block| block.kind == kind)
 }

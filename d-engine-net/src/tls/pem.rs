@@ -1,132 +1,78 @@
-//! Finds the blocks in a PEM file, whatever happened to its line endings and its encoding.
+//! Reads the blocks of a PEM file with rustls's parser, and makes sure that it skips none unnoticed.
 //!
-//! Errors never quote the file, because it may contain a private key.
+//! Errors never quote the file, because it may contain a private key. The parser's own messages do.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
+use rustls::pki_types::pem::{Error, PemObject as _, SectionKind};
 
-const DASHES: &str = "-----";
+const BEGIN: &str = "-----BEGIN";
 /// The base64 encoding of `-----BEGIN`, as at the start of a value in a Kubernetes secret.
 pub(super) const ENCODED_BEGIN: &str = "LS0tLS1CRUdJ";
-
-/// What a block contains, according to its label.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
-    Certificate,
-    /// A certificate followed by OpenSSL's trust settings.
-    TrustedCertificate,
-    Key,
-    EncryptedKey,
-    SshKey,
-    RevocationList,
-    Request,
-    Pkcs7,
-    /// Parameters and public keys, which tools write next to a private key.
-    Unneeded,
-}
+/// The header of a key that is encrypted in OpenSSL's traditional format.
+pub(super) const ENCRYPTION_HEADER: &str = "Proc-Type:";
 
 pub(super) struct Block {
-    pub(super) kind: Kind,
+    pub(super) kind: SectionKind,
     /// The line on which it begins, counting from 1.
     pub(super) line: usize,
-    body: String,
+    pub(super) der: Vec<u8>,
+    /// Whether OpenSSL's trust settings may follow the certificate.
+    pub(super) has_trust_settings: bool,
 }
 
-impl Block {
-    pub(super) fn decode(&self) -> Result<Vec<u8>, String> {
-        base64(&self.body).ok_or_else(|| format!("the block that begins on line {} is not valid base64", self.line))
-    }
-}
-
-/// Returns every block, or an error if any is incomplete or of an unknown kind.
-pub(super) fn blocks(content: &[u8]) -> Result<Vec<Block>, String> {
-    let text = text(content)?;
-    let (mut blocks, mut rest, mut line) = (Vec::new(), text.as_str(), 1);
-    let line_ends = |text: &str| text.matches('\n').count();
-    loop {
-        let (outside, block) = rest.split_at(rest.find("-----BEGIN").unwrap_or(rest.len()));
-        if let Some(at) = stray_marker(outside) {
-            let line = line + line_ends(&outside[..at]);
-            return Err(format!("the marker on line {line} is damaged or has no matching -----BEGIN line"));
-        }
-        if block.is_empty() {
-            return Ok(blocks);
-        }
-        line += line_ends(outside);
-        let problem = |what: &str| format!("the block that begins on line {line} {what}");
-        let (label, body, after) = split_block(block).ok_or_else(|| problem("has no matching -----END line"))?;
-        let kind = kind(&label, body).ok_or_else(|| problem("has an unknown label"))?;
-        blocks.push(Block { kind, line, body: body.to_owned() });
-        line += line_ends(&block[..block.len() - after.len()]);
-        rest = after;
-    }
-}
-
-/// The file as ASCII text without comments.
-fn text(content: &[u8]) -> Result<String, String> {
-    // PEM is ASCII, so dropping all other bytes decodes UTF-16 and removes byte order marks and no-break spaces, even
-    // if files with different encodings were concatenated.
+/// Returns the file as ASCII text, without comments and indentation.
+pub(super) fn text(content: &[u8]) -> Result<String, String> {
+    // PEM is ASCII, so dropping all other bytes decodes UTF-16 and removes every byte-order mark. A decoder would lose the
+    // second of two concatenated files if their encodings differ.
     let ascii = |bytes: &[u8]| -> String {
         bytes.iter().filter(|byte| matches!(byte, 1..=127)).map(|byte| char::from(*byte)).collect()
     };
     let mut text = ascii(content);
     if text.trim_start().starts_with(ENCODED_BEGIN) {
-        text = ascii(&base64(&text).ok_or("it is base64-encoded, but the encoding is damaged")?);
+        let decoded = STANDARD_NO_PAD.decode(String::from_iter(text.split_whitespace()).trim_end_matches('='));
+        text = ascii(&decoded.map_err(|_| "it is base64-encoded, but the encoding is damaged")?);
     }
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    let mut kept = String::with_capacity(text.len());
-    for (index, line) in text.lines().enumerate() {
-        if !line.trim_start().starts_with('#') {
-            kept.push_str(line);
-        } else if line.contains("-----BEGIN") && line.contains("-----END") {
-            // The block was either commented out, or flattened together with a comment above it.
-            return Err(format!(
-                "line {} is a comment that contains a whole block; remove the # or the line",
-                index + 1
-            ));
+    // A whole block on such a line may have lost its line breaks together with the comment above it.
+    let is_comment = |line: &str| line.starts_with('#') && !(line.contains(BEGIN) && line.contains("-----END"));
+    Ok(text.lines().map(str::trim).flat_map(|line| [if is_comment(line) { "" } else { line }, "\n"]).collect())
+}
+
+/// Returns the blocks, or an error if any is damaged or has an unknown label. Parameters and unusable keys are skipped.
+pub(super) fn blocks(text: &str) -> Result<Vec<Block>, String> {
+    let mut blocks = Vec::new();
+    let mut line = 1;
+    // The parser silently skips a block whose first line is not exact, so it receives one block at a time.
+    for (index, part) in text.split(BEGIN).enumerate() {
+        let mut outside = part;
+        if index > 0 {
+            blocks.extend(block(part, line).map_err(|why| format!("the block that begins on line {line} {why}"))?);
+            outside = part.split_once("-----END").map_or("", |(_, after)| after);
         }
-        kept.push('\n');
+        line += part.matches('\n').count();
+        if let Some(at) = outside.lines().position(is_marker) {
+            let line = line - outside.matches('\n').count() + at;
+            return Err(format!("the marker on line {line} is damaged or has no matching -----BEGIN line"));
+        }
     }
-    Ok(kept)
+    Ok(blocks)
 }
 
-/// Splits text that starts with a BEGIN marker into the label, the body, and the text after the END marker.
-fn split_block(text: &str) -> Option<(String, &str, &str)> {
-    let (label, rest) = text.strip_prefix("-----BEGIN")?.split_once(DASHES)?;
-    let (body, rest) = rest.split_once(DASHES)?;
-    let (end_label, after) = rest.strip_prefix("END")?.split_once(DASHES)?;
-    let label = compact(label);
-    (label == compact(end_label)).then_some((label, body, after))
+/// Parses the text that follows a BEGIN marker.
+fn block(part: &str, line: usize) -> Result<Option<Block>, &'static str> {
+    let label = part.split('-').next().unwrap_or_default();
+    let pem = BEGIN.to_owned() + &part.replace("TRUSTED CERTIFICATE", "CERTIFICATE");
+    match <(SectionKind, Vec<u8>)>::from_pem_slice(pem.as_bytes()) {
+        Ok((kind, der)) => Ok(Some(Block { kind, line, der, has_trust_settings: label == " TRUSTED CERTIFICATE" })),
+        Err(Error::NoItemsFound) if label.ends_with(" KEY") || label.ends_with(" PARAMETERS") => Ok(None),
+        Err(Error::NoItemsFound) => Err("has an unknown label"),
+        Err(Error::Base64Decode(_)) if label.ends_with(" KEY") && part.contains(ENCRYPTION_HEADER) => Ok(None),
+        Err(Error::Base64Decode(_)) => Err("is not valid base64"),
+        Err(_) => Err("has no matching -----END line, or its markers are not on lines of their own"),
+    }
 }
 
-/// Finds the remains of a marker, for example one whose dashes a word processor has replaced.
-fn stray_marker(text: &str) -> Option<usize> {
-    let remains = ["-END", "-BEGIN", "BEGIN CERTIFICATE", "END CERTIFICATE", "PRIVATE KEY-", "BEGIN X509", "END X509"];
-    let is_marker = |(at, found): &(usize, &str)| !found.starts_with('-') || text[..*at].ends_with('-');
-    remains.iter().flat_map(|marker| text.match_indices(marker)).filter(is_marker).map(|(at, _)| at).min()
-}
-
-fn kind(label: &str, body: &str) -> Option<Kind> {
-    Some(match label {
-        "CERTIFICATE" | "X509CERTIFICATE" | "X.509CERTIFICATE" => Kind::Certificate,
-        "TRUSTEDCERTIFICATE" => Kind::TrustedCertificate,
-        "ENCRYPTEDPRIVATEKEY" => Kind::EncryptedKey,
-        "OPENSSHPRIVATEKEY" => Kind::SshKey,
-        _ if label.ends_with("PRIVATEKEY") && body.contains("Proc-Type:") => Kind::EncryptedKey,
-        _ if label.ends_with("PRIVATEKEY") => Kind::Key,
-        "X509CRL" => Kind::RevocationList,
-        "CERTIFICATEREQUEST" | "NEWCERTIFICATEREQUEST" => Kind::Request,
-        "PKCS7" | "CMS" => Kind::Pkcs7,
-        _ if label.ends_with("PARAMETERS") || label.ends_with("PUBLICKEY") => Kind::Unneeded,
-        _ => return None,
-    })
-}
-
-fn base64(text: &str) -> Option<Vec<u8>> {
-    STANDARD_NO_PAD.decode(compact(text).trim_end_matches('=')).ok()
-}
-
-/// Removes whitespace, including the escape sequences of JSON strings and environment files.
-fn compact(text: &str) -> String {
-    text.replace("\\n", "").replace("\\r", "").replace("\\/", "/").split_whitespace().collect()
+/// Whether a line holds the remains of a marker, for example one whose dashes a word processor has replaced.
+fn is_marker(line: &str) -> bool {
+    line.contains("--BEGIN") || line.contains("--END") || line.trim_start_matches('-').starts_with("BEGIN ")
 }

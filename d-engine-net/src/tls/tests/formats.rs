@@ -40,11 +40,7 @@ fn variants(pem: &str) -> Vec<(&'static str, Vec<u8>)> {
         ("CR", pem.replace('\n', "\r")),
         ("BOM", format!("\u{feff}{pem}")),
         ("two BOMs", format!("\u{feff}\u{feff}{pem}")),
-        ("spaces for newlines", pem.replace('\n', " ")),
-        ("newlines for spaces", pem.replace(' ', "\n")),
-        ("newlines removed", pem.replace('\n', "")),
         ("blank lines", pem.replace('\n', "\n\n")),
-        ("JSON string", format!("\"{}\"", pem.replace('\n', "\\r\\n").replace('/', "\\/"))),
         ("indented", format!("  {}", pem.replace('\n', " \n\t\u{a0}"))),
         ("text around it", format!("\n# Issuer: Müller\nsubject=CN = FRONT-END\n{pem}the end\n")),
         ("no padding", pem.replace('=', "")),
@@ -101,7 +97,27 @@ fn every_block_is_read_however_two_files_were_saved_and_joined() {
         assert_eq!(subjects(joined), both, "DER and {appended:?}");
     }
     let trusted = block("TRUSTED CERTIFICATE", &[der(&two.pem()), vec![0x30, 0]].concat());
-    assert_eq!(subjects(one.pem().replace("CERTIFICATE", "X509 CERTIFICATE") + &trusted), both, "other labels");
+    assert_eq!(subjects(one.pem() + &trusted), both, "with trust settings");
+}
+
+#[test]
+fn concatenated_revocation_lists_that_each_have_a_byte_order_mark_are_all_read() {
+    let lists = [Authority::new("a").revoke(&[]), Authority::new("b").revoke(&[])];
+    let expected = Ok(Vec::from_iter(lists.iter().map(|list| der(list))));
+    for (first, start) in variants(&lists[0]) {
+        for (second, end) in variants(&lists[1]) {
+            let joined = [start.clone(), end].concat();
+            assert_eq!(file("crl", &joined).revocation_lists(), expected, "{first}, then {second}");
+        }
+    }
+}
+
+#[test]
+fn an_encrypted_key_does_not_hide_the_certificate_in_its_file() {
+    let old = "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\n\nMA==\n-----END RSA PRIVATE KEY-----\n";
+    for key in [&block("ENCRYPTED PRIVATE KEY", &[0]), old] {
+        assert_eq!(subjects(Authority::new("a").pem() + key).unwrap(), ["CN=a"]);
+    }
 }
 
 #[test]
@@ -121,10 +137,15 @@ fn a_damaged_block_is_an_error_even_next_to_a_good_one() {
         (without_line(other.lines().count() - 1), "has no matching -----END line"),
         (other.replace("-----", "\u{2014}\u{2013}"), "is damaged"),
         (other.replace("-----", "----"), "is damaged"),
-        (other.replace('\n', "\n> "), "is not valid base64"),
+        (other.replace('\n', "\n> "), "has no matching -----END line"),
+        (other.replacen('\n', "\n!", 1), "is not valid base64"),
+        (other.replace('\n', " "), "not on lines of their own"),
+        (other.replace('\n', ""), "not on lines of their own"),
+        (other.replace('\n', "\\n"), "not on lines of their own"),
+        (other.replace(' ', "\n"), "has an unknown label"),
         (other.replace("CERTIFICATE", "CERTIFICAT"), "has an unknown label"),
         (other.replace("CERTIFICATE", "PKCS7"), "openssl pkcs7 -print_certs -in c.pem -out c.pem.pem"),
-        (format!("# other {}\n", other.replace('\n', " ")), "is a comment that contains a whole block"),
+        (format!("# other {}\n", other.replace('\n', " ")), "not on lines of their own"),
         (block("TRUSTED CERTIFICATE", &[der(&other), vec![0x30, 2, 0xa0, 0]].concat()), "as distrusted"),
     ];
     for (damaged, part) in cases {
