@@ -76,11 +76,7 @@ impl fmt::Debug for Keys {
 }
 
 fn parse_key(text: &str) -> Option<Key> {
-    let bytes = if text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        (0..64).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).ok()).collect()
-    } else {
-        base64::engine::general_purpose::STANDARD.decode(text).ok()
-    };
+    let bytes = hex::decode(text).ok().or_else(|| base64::engine::general_purpose::STANDARD.decode(text).ok());
     bytes?.try_into().ok()
 }
 

@@ -155,7 +155,7 @@ impl AsRef<[u8]> for SnapshotChecksum {
 
 impl fmt::Display for SnapshotChecksum {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(self.0))
     }
 }
 

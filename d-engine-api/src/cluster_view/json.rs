@@ -86,12 +86,11 @@ fn note(note: &ClusterNote) -> Value {
 }
 
 fn digest(digest: &DigestReport) -> Value {
-    let hex = |sha256: [u8; 32]| sha256.map(|byte| format!("{byte:02x}")).concat();
     json!({
         "index": digest.index,
         "running": digest.is_running,
         "scheme": digest.scheme,
-        "sha256": digest.sha256.map(hex),
+        "sha256": digest.sha256.map(hex::encode),
         "error": digest.error,
     })
 }

@@ -7,9 +7,6 @@ use bytes::Bytes;
 use rmpv::Value as Packed;
 use serde_json::{Value, json};
 
-use crate::common::input::from_hex;
-use crate::common::text::hex;
-
 const ESCAPES: [&str; 5] = ["$bytes", "$map", "$float", "$ext", "$raw"];
 /// In rmpv's units, of which a level takes two. Deeper values would exceed the nesting that the JSON parser accepts.
 const DEPTH_MAX: usize = 200;
@@ -31,7 +28,7 @@ pub(super) fn line(value: &serde_json::Value) -> String {
 pub(super) fn decode(bytes: &[u8]) -> Value {
     let mut rest = bytes;
     let packed = rmpv::decode::read_value_with_max_depth(&mut rest, DEPTH_MAX).ok().filter(|_| rest.is_empty());
-    packed.and_then(|packed| to_json(&packed)).unwrap_or_else(|| json!({ "$raw": hex(bytes) }))
+    packed.and_then(|packed| to_json(&packed)).unwrap_or_else(|| json!({ "$raw": hex::encode(bytes) }))
 }
 
 pub(super) fn encode(text: &str) -> Result<Bytes, String> {
@@ -57,8 +54,8 @@ fn to_json(packed: &Packed) -> Option<Value> {
         Packed::F32(number) => float((*number).into()),
         Packed::F64(number) => float(*number),
         Packed::String(text) => text.as_str()?.into(),
-        Packed::Binary(bytes) => json!({ "$bytes": hex(bytes) }),
-        Packed::Ext(kind, bytes) => json!({ "$ext": [kind, hex(bytes)] }),
+        Packed::Binary(bytes) => json!({ "$bytes": hex::encode(bytes) }),
+        Packed::Ext(kind, bytes) => json!({ "$ext": [kind, hex::encode(bytes)] }),
         Packed::Array(items) => items.iter().map(to_json).collect::<Option<_>>()?,
         Packed::Map(pairs) if pairs.iter().all(|(key, _)| key.as_str().is_some_and(|key| !ESCAPES.contains(&key))) => {
             pairs.iter().map(|(key, value)| Some((key.as_str()?, to_json(value)?))).collect::<Option<_>>()?
@@ -115,7 +112,7 @@ fn escape_in(value: &Value) -> Option<(&str, &Value)> {
 }
 
 fn bytes_of(digits: &Value) -> Result<Vec<u8>, String> {
-    let bytes = digits.as_str().and_then(|digits| from_hex(digits.as_bytes()));
+    let bytes = digits.as_str().and_then(|digits| hex::decode(digits).ok());
     bytes.ok_or_else(|| "bytes must be a string with an even number of hexadecimal digits".to_owned())
 }
 

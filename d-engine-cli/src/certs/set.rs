@@ -127,7 +127,7 @@ impl CertificateSet {
         };
         // Two authorities never have the same name, so that messages tell them apart.
         let public = key.public_key_raw();
-        let id: String = public[public.len().saturating_sub(3)..].iter().map(|byte| format!("{byte:02x}")).collect();
+        let id = hex::encode(&public[public.len().saturating_sub(3)..]);
         let mut params = params(&format!("d-engine {whose} {id}"), Vec::new(), AUTHORITY_LASTS)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

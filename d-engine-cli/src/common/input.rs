@@ -11,7 +11,6 @@ use bytes::Bytes;
 use clap::Args;
 
 use super::failure::Failure;
-use super::text::hex;
 
 /// Longest key that a suggested command has in full.
 const SUGGESTED_LEN_MAX: usize = 100;
@@ -31,7 +30,7 @@ impl Spelling {
         if !self.hex {
             return Ok(bytes.into());
         }
-        from_hex(&bytes).map(Bytes::from).ok_or_else(|| {
+        hex::decode(&bytes).map(Bytes::from).map_err(|_| {
             let shown = String::from_utf8_lossy(&bytes);
             Failure::usage(format!("invalid --hex argument {shown:?}: expected an even number of hexadecimal digits"))
                 .next("d-engine get --hex 6b6579")
@@ -65,13 +64,6 @@ pub(crate) fn member(text: &str) -> Result<(u64, String), String> {
     let (node, address) = text.split_once('=').ok_or("expected ID=HOST:PORT, such as 1=h1:9081")?;
     let node = node.trim().parse().map_err(|_| format!("invalid node ID {node:?}"))?;
     Ok((node, address.trim().to_owned()))
-}
-
-/// The bytes that an even number of hexadecimal digits stands for.
-pub(crate) fn from_hex(digits: &[u8]) -> Option<Vec<u8>> {
-    let digit = |digit: &u8| char::from(*digit).to_digit(16);
-    let byte = |pair: &[u8]| u8::try_from(digit(pair.first()?)? * 16 + digit(pair.get(1)?)?).ok();
-    digits.chunks(2).map(byte).collect()
 }
 
 /// Everything on standard input.
@@ -148,7 +140,7 @@ pub(crate) fn spelled(arguments: &[(&str, &[u8])], in_full: bool) -> String {
             _ if bytes.len() > SUGGESTED_LEN_MAX && !in_full => "KEY".to_owned(),
             Some(text) => quoted(text),
             None if bytes.is_empty() => "''".to_owned(),
-            None => hex(bytes),
+            None => hex::encode(bytes),
         };
         let space = if place == 0 { "" } else { " " };
         // With `=`, an argument may begin with a hyphen.

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::failure::{Exit, Failure};
 use super::streams;
-use super::text::{hex, table};
+use super::text::table;
 
 /// How answers are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -115,7 +115,7 @@ pub(crate) fn write_report(path: &Path, page: &str) -> Result<(), String> {
 pub(crate) fn set_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => object[name] = text.into(),
-        Err(_) => object[format!("{name}_hex")] = hex(bytes).into(),
+        Err(_) => object[format!("{name}_hex")] = hex::encode(bytes).into(),
     }
 }
 
@@ -123,7 +123,7 @@ pub(crate) fn set_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
 pub(crate) fn json_keys(keys: &[bytes::Bytes]) -> Value {
     let item = |key: &bytes::Bytes| match std::str::from_utf8(key) {
         Ok(text) => text.into(),
-        Err(_) => json!({ "key_hex": hex(key) }),
+        Err(_) => json!({ "key_hex": hex::encode(key) }),
     };
     keys.iter().map(item).collect()
 }

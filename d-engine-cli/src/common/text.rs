@@ -24,11 +24,6 @@ pub(crate) fn shown(bytes: &[u8]) -> String {
     shortened(&readable(bytes))
 }
 
-/// Lower-case hexadecimal digits.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// Rows under a heading, each column as wide as its widest cell, within bounds; the last one is never cut.
 pub(crate) fn table(heading: &[&str], rows: &[Vec<String>]) -> Vec<String> {
     let heading = heading.iter().map(|cell| (*cell).to_owned()).collect();

@@ -120,7 +120,7 @@ pub(super) fn validity(certificate: &Certificate, now: u64) -> Option<String> {
 /// Explains that `revoked`, which is `leaf` or one of its CAs, is in the revocation list at `path`.
 pub(super) fn revoked(whose: &str, leaf: &Certificate, revoked: &Certificate, path: &Path) -> String {
     let who = if revoked == leaf { who(whose, leaf) } else { via(whose, leaf, revoked) };
-    let serial: String = revoked.serial.iter().map(|byte| format!("{byte:02X}")).collect();
+    let serial = hex::encode_upper(&revoked.serial);
     format!("{who} is revoked in {} (serial number {serial}); issue a new certificate", path.display())
 }
 

@@ -16,7 +16,6 @@ use serde_json::Value;
 use serde_json::error::Category;
 
 use super::notes::Notes;
-use crate::common::input::from_hex;
 use crate::common::text::shown;
 
 /// With or without padding: both are common.
@@ -248,9 +247,9 @@ impl Encoded {
         match (self.text, self.base64, self.hex) {
             (Some(text), None, None) => Ok(text.into()),
             (None, Some(digits), None) => from_base64(name, &digits),
-            (None, None, Some(digits)) => from_hex(digits.as_bytes())
+            (None, None, Some(digits)) => hex::decode(digits)
                 .map(Bytes::from)
-                .ok_or_else(|| format!("invalid {name}_hex: expected an even number of hexadecimal digits")),
+                .map_err(|_| format!("invalid {name}_hex: expected an even number of hexadecimal digits")),
             (None, None, None) => Err(format!("the {name} is missing: expected \"{name}\" or \"{name}_base64\"")),
             _ => Err(repeated(name)),
         }

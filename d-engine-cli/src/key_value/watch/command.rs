@@ -15,7 +15,7 @@ use super::{WatchArguments, begin, next, timed_out};
 use crate::common::child::{Child, Signals, asks_to_end, exit_code, name_of, not_started, variable_value};
 use crate::common::failure::Failure;
 use crate::common::output::print_error;
-use crate::common::text::{hex, shown};
+use crate::common::text::shown;
 
 /// Changes are received while the command runs, so that no node has to keep them for a slow one.
 pub(super) async fn run_for_each(arguments: WatchArguments) -> Result<(), Failure> {
@@ -168,7 +168,7 @@ fn described((revision, change): &Change) -> (Bytes, Vec<(String, OsString)>) {
 /// Bytes as they are, or as digits if one of them is zero.
 fn variable(name: &str, bytes: &[u8]) -> (String, OsString) {
     if bytes.contains(&0) {
-        return (format!("D_ENGINE_WATCH_{name}_HEX"), hex(bytes).into());
+        return (format!("D_ENGINE_WATCH_{name}_HEX"), hex::encode(bytes).into());
     }
     (format!("D_ENGINE_WATCH_{name}"), variable_value(bytes))
 }

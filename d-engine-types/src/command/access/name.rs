@@ -39,9 +39,7 @@ pub fn shown_name(name: &str) -> Cow<'_, str> {
 /// Formats a token: the user name, a dot and `secret` in hexadecimal. The name is percent-encoded, so that the token is a valid
 /// HTTP header value.
 pub fn format_token(user: &str, secret: &[u8; 32]) -> String {
-    let mut token = percent_encoded(user) + ".";
-    secret.iter().for_each(|byte| _ = write!(token, "{byte:02x}"));
-    token
+    format!("{}.{}", percent_encoded(user), hex::encode(secret))
 }
 
 /// Returns the user name in a token, or `None` if the text does not start with an encoded name and a dot.

@@ -213,10 +213,7 @@ fn flag(name: &str, span: &KeySpan) -> String {
     match std::str::from_utf8(prefix).ok().filter(|text| !text.chars().any(char::is_control)) {
         Some(text) if !text.is_empty() && prefix.iter().all(is_plain) => format!("{name}={text}"),
         Some(text) => format!("{name}='{}'", text.replace('\'', r"'\''")),
-        None => {
-            let digits: String = prefix.iter().map(|byte| format!("{byte:02x}")).collect();
-            format!("--hex {name}={digits}")
-        }
+        None => format!("--hex {name}={}", hex::encode(prefix)),
     }
 }
 
