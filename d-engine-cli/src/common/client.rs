@@ -154,7 +154,7 @@ impl ClientArguments {
         let token = token.map(|file| format!(" --token-file {}", file.display()));
         let options: String = endpoints.into_iter().chain(tls).chain(token).collect();
         // Behind two hyphens stands a command of the user's.
-        let is_quoted = |text: &str| (text.matches('\'').count() - text.matches("\\'").count()) % 2 == 1;
+        let is_quoted = |text: &str| shlex::split(text).is_none();
         let own = command.match_indices(" -- ").map(|(place, _)| place).find(|place| !is_quoted(&command[..*place]));
         let (before, after) = command.split_at(own.unwrap_or(command.len()));
         format!("{before}{options}{after}")

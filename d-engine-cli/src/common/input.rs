@@ -150,13 +150,9 @@ pub(crate) fn spelled(arguments: &[(&str, &[u8])], in_full: bool) -> String {
     out
 }
 
-/// An argument as a shell reads it.
+/// Quotes an argument for a shell. Text with a NUL byte cannot be an argument, and becomes a placeholder.
 pub(crate) fn quoted(argument: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=@%+,".contains(c);
-    if !argument.is_empty() && argument.chars().all(plain) {
-        return argument.to_owned();
-    }
-    format!("'{}'", argument.replace('\'', r"'\''"))
+    shlex::try_quote(argument).unwrap_or("…".into()).into_owned()
 }
 
 #[cfg(test)]
@@ -185,7 +181,7 @@ mod tests {
     fn suggested_commands_can_be_pasted_into_a_shell() {
         assert_eq!(spelled(&[("", b"a/b-1")], false), "a/b-1");
         assert_eq!(spelled(&[("", b"")], false), "''");
-        assert_eq!(spelled(&[("", b"it's")], false), r"'it'\''s'");
+        assert_eq!(spelled(&[("", b"it's")], false), r#""it's""#);
         assert_eq!(spelled(&[("", b"a"), ("--after", b"b c")], false), "a --after='b c'");
         assert_eq!(spelled(&[("", b"a"), ("--after", b"\0")], false), "--hex 61 --after=00");
         assert_eq!(spelled(&[("", b"--x")], false), "--hex 2d2d78");

@@ -11,6 +11,7 @@ use d_engine_net::Directory;
 use super::finding::{Finding, named};
 use super::host::Subject;
 use super::text::{bytes, duration, milliseconds};
+use crate::common::input::quoted;
 
 const SYNC: &str = "disk syncs";
 const SPACE: &str = "free space";
@@ -236,12 +237,6 @@ fn enough_space<'a>(disks: impl Iterator<Item = &'a Disk<'a>> + Clone) -> Option
         found += &format!(", enough for {} at the recent growth rate", duration(left));
     }
     Some(Finding::ok(SPACE, found))
-}
-
-/// A path as a shell takes it.
-fn quoted(path: &str) -> String {
-    let is_plain = path.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-+:@".contains(&byte));
-    if is_plain { path.to_owned() } else { format!("'{}'", path.replace('\'', r"'\''")) }
 }
 
 #[cfg(test)]

@@ -193,8 +193,7 @@ impl PemFile<'_> {
     /// The path followed by `suffix`, quoted for a shell if necessary.
     fn argument(&self, suffix: &str) -> String {
         let text = format!("{}{suffix}", self.path.display());
-        let is_plain = text.chars().all(|char| char.is_alphanumeric() || "/._-+".contains(char));
-        if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
+        shlex::try_quote(&text).unwrap_or("FILE".into()).into_owned()
     }
 }
 

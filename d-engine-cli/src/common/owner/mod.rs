@@ -82,7 +82,7 @@ mod tests {
         assert_eq!(suggest("d restore -", input("-")), "as d restore -");
         assert_eq!(
             suggest("d recover --set=storage.options.url=a=b --set storage.options.key=c", Archive::None),
-            "as d recover --set=storage.options.url=… --set storage.options.key=…"
+            "as d recover '--set=storage.options.url'=… --set storage.options.key=…"
         );
     }
 }

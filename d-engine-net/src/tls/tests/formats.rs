@@ -198,6 +198,6 @@ fn files_of_the_wrong_kind_are_named_with_the_fix() {
     for (certificates, keys, part) in cases {
         assert_contains(&identity(certificates, keys).unwrap_err(), part);
     }
-    assert_contains(&file("it's a.key", &encrypted).keys().unwrap_err(), r"-in 'it'\''s a.key' -out");
+    assert_contains(&file("it's a.key", &encrypted).keys().unwrap_err(), r#"-in "it's a.key" -out"#);
     assert_contains(&Contents::read([Path::new("/no/such.pem")]).err().unwrap(), "cannot read /no/such.pem");
 }

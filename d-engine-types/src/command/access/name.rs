@@ -69,11 +69,7 @@ fn percent_encoded(name: &str) -> String {
 /// Formats `d-engine access VERB USER FLAGS` for a POSIX shell. `flags` is empty or starts with a space.
 pub(super) fn access_command(verb: &str, user: &str, flags: &str) -> String {
     let is_printable = |c: char| matches!(c, '\'' | '"' | '\\') || c.escape_debug().len() == 1;
-    let word = match user {
-        _ if is_plain(user) => user.to_owned(),
-        _ if user.chars().all(is_printable) => format!("'{}'", user.replace('\'', r"'\''")),
-        _ => "NAME".to_owned(),
-    };
+    let word = shlex::try_quote(user).ok().filter(|_| user.chars().all(is_printable)).unwrap_or("NAME".into());
     match user.starts_with('-') {
         true => format!("d-engine access {verb}{flags} -- {word}"),
         false => format!("d-engine access {verb} {word}{flags}"),
@@ -100,8 +96,8 @@ mod tests {
         assert_eq!(shown_name("a\n\u{1b}[2J\u{202e}\"ä"), r#""a\n\u{1b}[2J\u{202e}\"ä""#);
         let grant = |user| access_command("grant", user, " --admin");
         assert_eq!(grant("app"), "d-engine access grant app --admin");
-        assert_eq!(grant("it's $(id)"), r"d-engine access grant 'it'\''s $(id)' --admin");
-        assert_eq!(grant("--admin"), "d-engine access grant --admin -- '--admin'");
+        assert_eq!(grant("it's $(id)"), r#"d-engine access grant "it's "'$(id)' --admin"#);
+        assert_eq!(grant("--admin"), "d-engine access grant --admin -- --admin");
         assert_eq!(grant("a\nb"), "d-engine access grant NAME --admin");
     }
 

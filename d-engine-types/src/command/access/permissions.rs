@@ -209,10 +209,9 @@ fn flag(name: &str, span: &KeySpan) -> String {
     if prefix.len() > SHOWN_KEY_LEN {
         return format!("{name}=PREFIX");
     }
-    let is_plain = |c: &u8| c.is_ascii_alphanumeric() || b"-_./:=@%+,".contains(c);
-    match std::str::from_utf8(prefix).ok().filter(|text| !text.chars().any(char::is_control)) {
-        Some(text) if !text.is_empty() && prefix.iter().all(is_plain) => format!("{name}={text}"),
-        Some(text) => format!("{name}='{}'", text.replace('\'', r"'\''")),
+    let text = std::str::from_utf8(prefix).ok().filter(|text| !text.chars().any(char::is_control));
+    match text.and_then(|text| shlex::try_quote(text).ok()) {
+        Some(word) => format!("{name}={word}"),
         None => format!("--hex {name}={}", hex::encode(prefix)),
     }
 }
@@ -248,7 +247,7 @@ mod tests {
         let text = denied(AccessNeed::Write(KeySpan::key("it's")));
         assert!(text.contains("requires write on the key \"it\\'s\""), "{text}");
         assert!(text.contains("has write on the keys that begin with \"app/\", read on all keys"), "{text}");
-        assert!(text.ends_with(r"d-engine access grant app --write='it'\''s'"), "{text}");
+        assert!(text.ends_with(r#"d-engine access grant app --write="it's""#), "{text}");
         assert!(denied(AccessNeed::Write(span("a/b", "a/c"))).ends_with("--write=a/b"));
         assert!(denied(AccessNeed::Write(span("a/b", "a/x"))).ends_with("--write=a/"));
         assert!(denied(AccessNeed::Read(KeySpan::ALL)).ends_with("--read=''"));
