@@ -1,6 +1,7 @@
 //! `snapshot inspect`: verifies an archive and shows its contents.
 
 use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 
 use d_engine::archive::Archive;
 use d_engine::recovery::{DataCheck, check_archive};
@@ -153,17 +154,13 @@ fn as_json(archive: &Archive, name: &str, content: Option<&Content>) -> Value {
 
 /// Date and time in UTC.
 pub(crate) fn date(unix_ms: u64) -> String {
-    let (days, seconds) = (unix_ms / 86_400_000, unix_ms / 1000 % 86_400);
-    // Civil from days, by eras of 400 years that begin in March.
-    let shifted = days + 719_468;
-    let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let march_month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * march_month + 2) / 5 + 1;
-    let month = if march_month < 10 { march_month + 3 } else { march_month - 9 };
-    let year = era * 400 + year_of_era + u64::from(month <= 2);
-    format!("{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02} UTC", seconds / 3600, seconds / 60 % 60, seconds % 60)
+    /// RFC 3339 has four digits for the year, and formatting a later time would panic.
+    const YEAR_10000_MS: u64 = 253_402_300_800_000;
+    if unix_ms >= YEAR_10000_MS {
+        return "after the year 9999".to_owned();
+    }
+    let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms));
+    time.to_string().replace('T', " ").replace('Z', " UTC")
 }
 
 #[cfg(test)]
@@ -175,5 +172,7 @@ mod tests {
         assert_eq!(date(0), "1970-01-01 00:00:00 UTC");
         assert_eq!(date(1_709_164_800_000), "2024-02-29 00:00:00 UTC");
         assert_eq!(date(1_735_689_599_999), "2024-12-31 23:59:59 UTC");
+        assert_eq!(date(253_402_300_799_999), "9999-12-31 23:59:59 UTC");
+        assert_eq!([253_402_300_800_000, u64::MAX].map(date), ["after the year 9999"; 2]);
     }
 }
