@@ -1,5 +1,8 @@
 //! Human-readable formatting of tables, bytes and numbers.
 
+use console::{Alignment, measure_text_width, pad_str};
+use indicatif::HumanCount;
+
 /// Characters of a key or a value in a table or in a sentence; of a column that others follow.
 const CELL_MAX: usize = 80;
 
@@ -29,14 +32,10 @@ pub(crate) fn table(heading: &[&str], rows: &[Vec<String>]) -> Vec<String> {
     let heading = heading.iter().map(|cell| (*cell).to_owned()).collect();
     let mut lines: Vec<Vec<String>> = [&heading].into_iter().chain(rows).map(|row| fitted(row)).collect();
     for column in 0..heading.len().saturating_sub(1) {
-        let width = |line: &Vec<String>| line.get(column).map_or(0, |cell| cell.chars().count());
-        let widest = lines.iter().map(width).max().unwrap_or(0);
-        for line in &mut lines {
-            // By hand: the width of a format has a bound beyond which it panics.
-            let missing = widest - width(line);
-            if let Some(cell) = line.get_mut(column) {
-                cell.push_str(&" ".repeat(missing));
-            }
+        let cells = lines.iter().filter_map(|line| line.get(column));
+        let widest = cells.map(|cell| measure_text_width(cell)).max().unwrap_or(0);
+        for cell in lines.iter_mut().filter_map(|line| line.get_mut(column)) {
+            *cell = pad_str(cell, widest, Alignment::Left, None).into_owned();
         }
     }
     lines.iter().map(|line| line.join("  ").trim_end().to_owned()).collect()
@@ -51,15 +50,7 @@ fn fitted(row: &[String]) -> Vec<String> {
 
 /// A number with commas between its thousands.
 pub(crate) fn thousands(number: u64) -> String {
-    let digits = number.to_string();
-    let mut out = String::new();
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
-            out.push(',');
-        }
-        out.push(digit);
-    }
-    out
+    HumanCount(number).to_string()
 }
 
 /// A count and a noun whose plural ends in s: "1 key", "2,000 keys".
@@ -93,9 +84,9 @@ mod tests {
     }
 
     #[test]
-    fn thousands_are_set_apart() {
-        let shown: Vec<String> = [0, 999, 1_000, 123_456, 1_234_567].map(thousands).to_vec();
-        assert_eq!(shown, ["0", "999", "1,000", "123,456", "1,234,567"]);
+    fn wide_characters_take_two_columns() {
+        let rows = [vec!["日本語".to_owned(), "1".to_owned()]];
+        assert_eq!(table(&["KEY", "VALUE"], &rows), ["KEY     VALUE", "日本語  1"]);
     }
 
     #[test]
