@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::path::PathBuf;
 
 use d_engine_raft::NodeId;
+use toml_writer::{ToTomlValue as _, TomlStringBuilder};
 
 use super::{Compression, Engine, TlsMode};
 
@@ -276,17 +277,9 @@ fn node_id(text: &str) -> Result<NodeId, String> {
     text.trim().parse().map_err(|_| format!("\"{text}\" is not a valid node id; node ids are positive integers"))
 }
 
-/// A text as TOML has it.
+/// Formats a TOML string on one line, which is also valid as a key.
 pub(super) fn quoted(text: &str) -> String {
-    let mut quoted = String::from('"');
-    for char in text.chars() {
-        match char {
-            '"' | '\\' => quoted.extend(['\\', char]),
-            char if char.is_control() => quoted += &format!("\\u{:04X}", u32::from(char)),
-            char => quoted.push(char),
-        }
-    }
-    quoted + "\""
+    TomlStringBuilder::new(text).as_basic().to_toml_value()
 }
 
 /// `cluster.peers` in serde: a table from node id to address.

@@ -1,5 +1,7 @@
 //! Suggests the closest known key for an unknown one.
 
+use strsim::levenshtein;
+
 use crate::config::key::keys;
 
 /// The key that `unknown` was probably meant to be.
@@ -8,9 +10,9 @@ pub(super) fn nearest(unknown: &str) -> Option<&'static str> {
     // Of a short name a few letters are all of it: `dir` is no misspelt `id`.
     let slips = |text: &str| 3.min(1 + text.len() / 4);
     let misspelt = |key: &'static str, own_name| {
-        let whole = edit_distance(unknown, key);
+        let whole = levenshtein(unknown, key);
         // In the wrong section, or without one.
-        let moved = edit_distance(name, own_name);
+        let moved = levenshtein(name, own_name);
         let whole = Some(whole).filter(|distance| *distance <= slips(unknown));
         let moved = Some(moved + 1).filter(|_| moved <= slips(name));
         whole.into_iter().chain(moved).min()
@@ -23,26 +25,10 @@ pub(super) fn nearest(unknown: &str) -> Option<&'static str> {
     // Or it leaves words out, as `election_timeout` does; a long one may have a slip.
     let words = |name: &str| name.split(['_', '-']).map(str::to_owned).collect::<Vec<_>>();
     let wanted = words(name);
-    let is_same = |word: &String, own: &String| edit_distance(word, own) <= usize::from(word.len() > 4);
+    let is_same = |word: &String, own: &String| levenshtein(word, own) <= usize::from(word.len() > 4);
     let has_all_words = |name: &str| wanted.iter().all(|word| words(name).iter().any(|own| is_same(word, own)));
     let found = keys().iter().filter(|key| has_all_words(key.name_in_section()));
     found.min_by_key(|key| key.section() != section).map(|key| key.name)
-}
-
-/// How many characters must be inserted, removed or replaced (Levenshtein).
-fn edit_distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, a) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, b) in b.iter().enumerate() {
-            let replaced = diagonal + usize::from(a != *b);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }
 
 #[cfg(test)]
