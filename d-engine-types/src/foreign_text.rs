@@ -7,6 +7,8 @@ use std::cmp::Reverse;
 use std::fmt::Display;
 use std::sync::RwLock;
 
+use percent_encoding::percent_decode_str;
+
 use crate::remedy::Remedy;
 use crate::sync::{read_lock, write_lock};
 
@@ -63,7 +65,11 @@ impl Secrets {
         let parts = [value.trim()].into_iter().chain(url_password(value)).chain(password_parameters(value));
         let forms = parts.flat_map(|part| {
             let quoted = format!("{part:?}");
-            [part.to_owned(), quoted[1..quoted.len() - 1].to_owned(), percent_decoded(part)]
+            [
+                part.to_owned(),
+                quoted[1..quoted.len() - 1].to_owned(),
+                percent_decode_str(part).decode_utf8_lossy().into_owned(),
+            ]
         });
         // The placeholder maps to itself, so that a second pass changes nothing.
         for form in forms.chain([placeholder.clone()]) {
@@ -102,17 +108,6 @@ impl Secrets {
 fn url_password(url: &str) -> Option<&str> {
     let (credentials, _) = url.split_once("://").map_or(url, |(_, rest)| rest).rsplit_once('@')?;
     Some(credentials.split_once(':')?.1)
-}
-
-fn percent_decoded(text: &str) -> String {
-    let mut parts = text.split('%');
-    let mut bytes = Vec::from(parts.next().unwrap_or_default());
-    for part in parts {
-        let escaped = part.get(..2).and_then(|hex| u8::from_str_radix(hex, 16).ok());
-        bytes.push(escaped.unwrap_or(b'%'));
-        bytes.extend(part.bytes().skip(if escaped.is_some() { 2 } else { 0 }));
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! User and role names: which are valid, and how they are written in tokens, messages and command lines.
 
 use std::borrow::Cow;
-use std::fmt::Write as _;
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use super::AccessError;
 
@@ -9,6 +10,8 @@ use super::AccessError;
 pub const MAX_USER_LEN: usize = 1_024;
 /// The maximum length of a plain name.
 const PLAIN_LEN_MAX: usize = 128;
+/// The bytes of a name that are percent-encoded in a token. Changing the set would invalidate issued tokens.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'@');
 
 /// Checks that `name` is a valid user or role name: any text of 1 to [`MAX_USER_LEN`] bytes.
 ///
@@ -23,11 +26,7 @@ pub fn check_user_name(name: &str) -> Result<(), AccessError> {
 
 /// Whether the name needs no escaping anywhere.
 pub(super) fn is_plain(name: &str) -> bool {
-    (1..=PLAIN_LEN_MAX).contains(&name.len()) && name.bytes().all(is_plain_byte) && !name.starts_with('-')
-}
-
-fn is_plain_byte(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte)
+    (1..=PLAIN_LEN_MAX).contains(&name.len()) && percent_encoded(name) == name && !name.starts_with('-')
 }
 
 /// Formats a name for a message or a log line. A name with characters other than ASCII letters, digits and `-_.@` is quoted, and
@@ -45,25 +44,12 @@ pub fn format_token(user: &str, secret: &[u8; 32]) -> String {
 /// Returns the user name in a token, or `None` if the text does not start with an encoded name and a dot.
 pub fn user_of_token(token: &str) -> Option<Cow<'_, str>> {
     let (encoded, _) = token.rsplit_once('.')?;
-    if is_plain(encoded) {
-        return Some(encoded.into());
-    }
-    let mut parts = encoded.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        bytes.extend_from_slice(rest.as_bytes());
-    }
-    let name = String::from_utf8(bytes).ok()?;
-    (check_user_name(&name).is_ok() && percent_encoded(&name) == encoded).then(|| name.into())
+    let name = percent_decode_str(encoded).decode_utf8().ok()?;
+    (check_user_name(&name).is_ok() && percent_encoded(&name) == encoded).then_some(name)
 }
 
-fn percent_encoded(name: &str) -> String {
-    name.bytes().fold(String::new(), |mut text, byte| {
-        let _ = if is_plain_byte(byte) { text.write_char(byte.into()) } else { write!(text, "%{byte:02X}") };
-        text
-    })
+fn percent_encoded(name: &str) -> Cow<'_, str> {
+    utf8_percent_encode(name, ESCAPED).into()
 }
 
 /// Formats `d-engine access VERB USER FLAGS` for a POSIX shell. `flags` is empty or starts with a space.
@@ -104,6 +90,9 @@ mod tests {
     #[test]
     fn a_name_has_exactly_one_spelling_in_tokens() {
         assert!(format_token("a.b c%", &[0xab; 32]).starts_with("a.b%20c%25.abab"));
+        let token = format_token("\0 !\"#$%&'()*+,-./09:;<=>?@AZ[\\]^_`az{|}~\u{7f}ä", &[0x0f; 32]);
+        let name = "%00%20%21%22%23%24%25%26%27%28%29%2A%2B%2C-.%2F09%3A%3B%3C%3D%3E%3F@AZ%5B%5C%5D%5E_%60az%7B%7C%7D%7E%7F%C3%A4";
+        assert_eq!(token, format!("{name}.{}", "0f".repeat(32)));
         for token in ["secret", ".secret", "a b.secret", "%61.secret", "a%3a.secret", "a%2.secret", "%FF.secret"] {
             assert_eq!(user_of_token(token), None, "{token}");
         }
