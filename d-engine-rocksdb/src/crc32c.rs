@@ -1,29 +1,6 @@
 //! CRC-32C as RocksDB stores it.
 
-const TABLE: [u32; 256] = table();
-
-/// The polynomial of Castagnoli, reflected.
-const POLYNOMIAL: u32 = 0x82f6_3b78;
-
-const fn table() -> [u32; 256] {
-    let mut table = [0; 256];
-    let mut byte = 0;
-    while byte < 256 {
-        let mut value = byte as u32;
-        let mut bit = 0;
-        while bit < 8 {
-            value = if value & 1 == 1 { (value >> 1) ^ POLYNOMIAL } else { value >> 1 };
-            bit += 1;
-        }
-        table[byte] = value;
-        byte += 1;
-    }
-    table
-}
-
-fn crc32c(bytes: &[u8]) -> u32 {
-    !bytes.iter().fold(!0, |sum, byte| (sum >> 8) ^ TABLE[usize::from((sum as u8) ^ byte)])
-}
+use ::crc32c::crc32c;
 
 /// RocksDB masks its checksums, because it checksums bytes that hold checksums.
 pub(crate) fn masked(bytes: &[u8]) -> u32 {
