@@ -29,12 +29,14 @@ fn a_commented_file_has_no_mistakes_and_is_never_replaced() {
 fn all_mistakes_are_shown_with_line_and_caret() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("node.toml");
-    fs::write(&file, "[raft]\nheartbeat_interval_ms = 400\nlease_reads = yes\n[limits]\n\tmax_conections = 9\n")
-        .unwrap();
-    let ran = run(&["config", "check", file.to_str().unwrap()]).failed(2, "has 3 errors");
+    let text = "[raft]\nheartbeat_interval_ms = 400\nlease_reads = yes\n[limits]\n\tmax_conections = 9\n";
+    fs::write(&file, text).unwrap();
+    run(&["config", "check", file.to_str().unwrap()])
+        .failed(2, "    3 | lease_reads = yes\n      |               ^^^\n");
+    fs::write(&file, text.replace("yes", "true")).unwrap();
+    let ran = run(&["config", "check", file.to_str().unwrap()]).failed(2, "has 2 errors");
     for part in [
         "must be at least 3 heartbeat intervals (3 × 400 ms), found 500 ms",
-        "    3 | lease_reads = yes\n      |               ^^^\n",
         "did you mean limits.max_connections?",
         "    5 | \tmax_conections = 9\n      | \t^^^^^^^^^^^^^^\n",
     ] {

@@ -68,7 +68,8 @@ impl NodeConfig {
     /// `overrides`, which are `(section.key, value)` pairs. Other environment variables are ignored.
     ///
     /// # Errors
-    /// Returns all problems at once: an unreadable file, unknown keys, values of the wrong type and conflicting settings.
+    /// Returns all problems at once: unknown keys, values of the wrong type and conflicting settings. If the file is unreadable
+    /// or has syntax errors, its settings are not checked.
     pub fn load(
         path: Option<&Path>,
         environment: impl IntoIterator<Item = (String, String)>,
@@ -123,6 +124,8 @@ struct Loader {
     places: BTreeMap<String, Place>,
     /// Keys that were given what is no value of theirs.
     unread: BTreeSet<&'static str>,
+    /// Whether the file's settings are missing, because it could not be read or parsed.
+    lacks_file: bool,
     problems: Vec<ConfigProblem>,
 }
 
@@ -137,7 +140,7 @@ impl Loader {
             let name = path.display().to_string();
             match std::fs::read(path) {
                 Ok(bytes) => loader.read_text(&name, &bytes),
-                Err(error) => loader.problems.push(ConfigProblem::new("", format!("cannot read {name}: {error}"))),
+                Err(error) => loader.reject_file(format!("cannot read {name}: {error}")),
             }
         }
         for (variable, value) in environment {
@@ -155,11 +158,11 @@ impl Loader {
     fn read_text(&mut self, path: &str, bytes: &[u8]) {
         let text = match decode(bytes) {
             Ok(text) => text,
-            Err(why) => return self.problems.push(ConfigProblem::new("", format!("the file {path} {why}"))),
+            Err(why) => return self.reject_file(format!("the file {path} {why}")),
         };
         let content = File { path, text: &text }.read();
         self.problems.extend(content.problems);
-        self.unread.extend(content.unread.iter().filter_map(|name| Some(key(name)?.name)));
+        self.lacks_file = content.is_malformed;
         for (name, value, place) in content.settings {
             // Two keys in TOML, if they differ in case.
             if let Some(Place::File { line, .. }) = self.places.get(&name.to_ascii_lowercase()) {
@@ -169,6 +172,11 @@ impl Loader {
                 self.set(&name, &value, place);
             }
         }
+    }
+
+    fn reject_file(&mut self, why: String) {
+        self.lacks_file = true;
+        self.problems.push(ConfigProblem::new("", why));
     }
 
     fn set(&mut self, name: &str, value: &Value, place: Place) {
@@ -209,7 +217,9 @@ impl Loader {
         self.config.unlisted.sets_max_entries_behind = self.places.contains_key("snapshot.max_entries_behind");
         self.config.clear_implicit_id();
         let mut counts = BTreeMap::<String, usize>::new();
-        for (name, why) in self.config.problems(&self.unread) {
+        // Without the file, the other layers would be checked against the defaults.
+        let conflicts = if self.lacks_file { Vec::new() } else { self.config.problems(&self.unread) };
+        for (name, why) in conflicts {
             let count = counts.entry(name.clone()).or_default();
             *count += 1;
             if *count > PROBLEMS_PER_KEY_MAX {
@@ -393,40 +403,48 @@ id = 1
     }
 
     #[test]
-    fn one_broken_statement_hides_no_other_mistake() {
-        let (lines, shown) = wrong_lines(
-            "\
+    fn each_syntax_error_is_reported_once_with_its_cause() {
+        let text = "\
 [node]
 id = = 3
 listen = 127.0.0.1:9081
+[raft]
+heartbeat_interval_ms: 50
+unknown = 0
 [cluster]
 peers = [
   \"1=a:1\",
-[raft]
-heartbeat_interval_ms: 50
-max_inflight_messages = 0
 [limits]
-max_conections = 7
-",
-        );
-        assert_eq!(lines, [2, 3, 5, 8, 9, 11], "{shown}");
-        for part in [
-            "node.id has two equals signs",
-            "node.listen must be quoted: \"127.0.0.1:9081\"",
-            "cluster.peers is missing the closing ]",
-            "raft.heartbeat_interval_ms is missing an equals sign",
-            "raft.max_inflight_messages must be 1 or more, found 0",
-            "did you mean limits.max_connections?",
-        ] {
-            assert!(shown.contains(part), "missing: {part}\n{shown}");
+max_connections = 7
+";
+        for text in [text.to_owned(), text.replace('\n', "\r\n")] {
+            let (lines, shown) = wrong_lines(&text);
+            assert_eq!(lines, [2, 3, 5, 8], "{shown}");
+            for part in [
+                "node.id has two equals signs",
+                "node.listen must be quoted: \"127.0.0.1:9081\"",
+                "raft.heartbeat_interval_ms is missing an equals sign",
+                "cluster.peers is missing the closing ]",
+            ] {
+                assert!(shown.contains(part), "missing: {part}\n{shown}");
+            }
         }
     }
 
     #[test]
     fn a_broken_list_ends_where_the_next_key_begins() {
-        let (lines, shown) = wrong_lines("[cluster]\npeers = [\n  \"1=a:1\"\n  \"2=b:2\",\n]\njon = \"c:3\"\n");
-        assert_eq!(lines.len(), 2, "{shown}");
-        assert!(shown.contains("cluster.jon is not a known key"), "{shown}");
+        let (lines, shown) = wrong_lines("[cluster]\npeers = [\n  \"1=a:1\"\n  \"2=b:2\",\n]\njoin = c:3\n");
+        assert_eq!(lines, [4, 6], "{shown}");
+        assert!(shown.contains("cluster.peers is not valid TOML: missing comma"), "{shown}");
+    }
+
+    #[test]
+    fn flags_are_not_checked_against_a_file_that_cannot_be_parsed() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "[raft]\nelection_timeout_min_ms = 2000\nlease_reads = yes\n").unwrap();
+        let flags = pairs(&[("raft.heartbeat_interval_ms", "400")]);
+        let errors = NodeConfig::load(Some(file.path()), [], flags).unwrap_err();
+        assert_eq!(errors.problems().len(), 1, "{errors}");
     }
 
     #[test]
@@ -465,8 +483,8 @@ max_conections = 7
 
     #[test]
     fn places_behind_broken_statements_in_other_scripts_are_right() {
-        let (lines, shown) = wrong_lines("größe: „groß“\n[cluster]\npeers = [\n  größe\n„ä“ ö\n[node]\nid = 0\n");
-        assert!(lines.first() == Some(&1) && lines.last() == Some(&7), "{shown}");
+        let (lines, shown) = wrong_lines("größe = „groß“\n[cluster]\npeers = [\n  größe\n„ä“ ö\n]\n[node]\nid = x\n");
+        assert_eq!(lines, [1, 5, 8], "{shown}");
     }
 
     #[test]

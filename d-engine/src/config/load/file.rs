@@ -1,6 +1,4 @@
 //! Parses a configuration file into settings with their source positions.
-//!
-//! One invalid statement must not hide later errors, so it is reported and blanked out, and the file is parsed again.
 
 use std::ops::Range;
 
@@ -17,8 +15,6 @@ use crate::config::value::Value;
 
 /// How many broken statements are reported. A file with more is something else than a configuration.
 const BROKEN_MAX: usize = 20;
-/// How many lines above a mistake its statement may begin.
-const STATEMENT_LINES_MAX: usize = 50;
 /// How many settings of one line are shown with its text. Each has a copy of it.
 const QUOTED_PER_LINE_MAX: usize = 100;
 
@@ -34,8 +30,8 @@ pub(in crate::config) struct File<'a> {
 pub(in crate::config) struct Content {
     /// Keys as `section.name`, in the order of the lines.
     pub(in crate::config) settings: Vec<(String, Value, Place)>,
-    /// Keys whose statements are broken.
-    pub(in crate::config) unread: Vec<String>,
+    /// Whether a syntax error has kept the settings from being read.
+    pub(in crate::config) is_malformed: bool,
     pub(in crate::config) problems: Vec<ConfigProblem>,
 }
 
@@ -54,38 +50,52 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     fn read(self) -> Content {
-        let mut content = Content::default();
-        let mut rest = self.text.to_owned();
-        while let Some(broken) = self.read_rest(&rest, &mut content) {
-            // Byte for byte, so that places stay what they are.
-            let blank: String =
-                rest[broken.clone()].bytes().map(|byte| if byte == b'\n' { '\n' } else { ' ' }).collect();
-            rest.replace_range(broken, &blank);
+        let (root, errors) = DeTable::parse_recoverable(self.text);
+        let (repetitions, errors): (Vec<_>, Vec<_>) = errors.into_iter().partition(is_repetition);
+        if !errors.is_empty() {
+            return Content { settings: Vec::new(), is_malformed: true, problems: self.syntax_problems(errors) };
         }
-        content
+        let problems = repetitions.iter().take(BROKEN_MAX).map(|error| self.repetition(start_of(error))).collect();
+        Content { settings: self.settings(root.get_ref()), is_malformed: false, problems }
     }
 
-    /// Reads what is left of the text: its first broken statement, which is reported, or else all settings.
-    fn read_rest(self, rest: &str, content: &mut Content) -> Option<Range<usize>> {
-        let (root, errors) = DeTable::parse_recoverable(rest);
-        let Some(error) = errors.iter().filter(|error| !is_repetition(error)).min_by_key(|error| start_of(error))
-        else {
-            content.problems.extend(errors.iter().take(BROKEN_MAX).map(|error| self.repetition(start_of(error))));
-            content.settings = self.settings(root.get_ref());
-            return None;
-        };
-        let statement = statement_at(rest, start_of(error));
-        if rest[statement.clone()].trim().is_empty() || content.unread.len() == BROKEN_MAX {
-            let why = format!("the rest of the file is not valid TOML: {}", error.message());
-            content.problems.push(ConfigProblem::new("", why).at(Some(self.place(error.span().unwrap_or_default()))));
-            return None;
+    /// Reports the first of the parser's errors in each statement.
+    fn syntax_problems(self, mut errors: Vec<Error>) -> Vec<ConfigProblem> {
+        errors.sort_by_key(start_of);
+        let mut problems = Vec::new();
+        let mut reported = None;
+        for error in &errors {
+            // An error at the end of the text belongs to the last statement.
+            let at = start_of(error).min(self.text.trim_end().len());
+            if reported.is_some_and(|end| at <= end) {
+                continue;
+            }
+            let statement = self.statement_at(at);
+            if problems.len() == BROKEN_MAX {
+                let why = format!("the rest of the file is not valid TOML: {}", error.message());
+                problems.push(ConfigProblem::new("", why).at(Some(self.place(statement))));
+                break;
+            }
+            problems.push(self.syntax_problem(error, statement.clone()));
+            // The parser takes the rest of the file for a part of the list, so its later errors are misleading.
+            if is_unclosed(&self.text[statement.clone()]) {
+                break;
+            }
+            reported = Some(statement.end);
         }
-        self.report(error, statement.clone(), content);
-        Some(statement)
+        problems
+    }
+
+    /// The lines of the list that holds this byte or is still unclosed there, or else the byte's own line.
+    fn statement_at(self, at: usize) -> Range<usize> {
+        let mut above = self.outline.statements().take_while(|statement| statement.start <= at);
+        let list = above
+            .find(|statement| is_unclosed(&self.text[statement.start..character_at(self.text, at.min(statement.end))]));
+        list.unwrap_or_else(|| line_at(self.text, at))
     }
 
     /// Says what is wrong with a statement.
-    fn report(self, error: &Error, statement: Range<usize>, content: &mut Content) {
+    fn syntax_problem(self, error: &Error, statement: Range<usize>) -> ConfigProblem {
         let text = &self.text[statement.clone()];
         let key = self.key_at(statement.start);
         let invalid = format!("is not valid TOML: {}", error.message());
@@ -98,9 +108,7 @@ impl Reader<'_> {
             None => (invalid, error.span().unwrap_or(statement)),
         };
         let why = if key.is_some() { why } else { format!("this line {why}") };
-        let key = key.unwrap_or_default();
-        content.problems.push(ConfigProblem::new(&key, why).at(Some(self.place(span))));
-        content.unread.push(key);
+        ConfigProblem::new(key.unwrap_or_default(), why).at(Some(self.place(span)))
     }
 
     /// The settings of all sections.
@@ -231,7 +239,7 @@ fn start_of(error: &Error) -> usize {
     error.span().map_or(0, |span| span.start)
 }
 
-/// The beginning of the character that holds this byte. Where a statement was blanked, a place may lie within a character.
+/// The beginning of the character that holds this byte.
 fn character_at(text: &str, at: usize) -> usize {
     (0..=at.min(text.len())).rfind(|start| text.is_char_boundary(*start)).unwrap_or(0)
 }
@@ -242,41 +250,10 @@ fn line_at(text: &str, at: usize) -> Range<usize> {
     start..start + text[start..].lines().next().unwrap_or_default().len()
 }
 
-/// The lines of the statement that is broken at this byte.
-fn statement_at(text: &str, at: usize) -> Range<usize> {
-    // An error at the end of the text belongs to what stands above.
-    let last = line_at(text, at.min(text.trim_end().len()));
-    let begins = |line: &Range<usize>| {
-        let line = &text[line.clone()];
-        section_of(line).is_some() || syntax_hints::name(line).is_some()
-    };
-    let is_whole = |before: &str| DeTable::parse_recoverable(before).1.iter().all(is_repetition);
-    // A list may go on over many lines. Without its end, what follows is taken for a part of it.
-    if is_whole(&text[..last.start]) {
-        return last;
-    }
-    let mut first = last.clone();
-    for _ in 0..STATEMENT_LINES_MAX {
-        if first.start == 0 {
-            break;
-        }
-        first = line_at(text, first.start - 1);
-        if begins(&first) && is_whole(&text[..first.start]) {
-            break;
-        }
-    }
-    if first == last || !begins(&first) {
-        return last;
-    }
-    let mut end = if begins(&last) { last.start - 1 } else { last.end };
-    while end + 1 < text.len() {
-        let next = line_at(text, end + 1);
-        if begins(&next) || text[next.clone()].trim().is_empty() {
-            break;
-        }
-        end = next.end;
-    }
-    first.start..end
+/// Whether the text sets a key to a list, and ends before its closing bracket.
+fn is_unclosed(text: &str) -> bool {
+    let value = text.split_once('=').map_or("", |(_, value)| value.trim_start());
+    value.starts_with('[') && value.matches('[').count() > value.matches(']').count()
 }
 
 fn plain(value: &Spanned<DeValue<'_>>) -> Value {
