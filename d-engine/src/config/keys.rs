@@ -96,7 +96,7 @@ sections! {
         ///
         /// When the leader fails, writes stall for about this long, plus the time for an election. The timeout must be at least 3
         /// heartbeat intervals; 5 to 10 intervals are recommended. The leader sends its timeout to the other nodes, so you can change this
-        /// key with a rolling restart once all nodes run the same version.
+        /// key with a rolling restart.
         election_timeout_min_ms: u64 = 500, MS.with(&["raft.heartbeat_interval_ms"]);
         /// Maximum election timeout.
         ///
@@ -355,7 +355,7 @@ sections! {
     etcd: EtcdSection {
         /// Address to listen on for the etcd v3 API, as ip:port.
         ///
-        /// Setting this key turns on history for the whole cluster. Every member must run a version that supports this key.
+        /// Setting this key turns on history for the whole cluster.
         listen: Option<String> = None, PLAIN.like("127.0.0.1:2379");
         /// Comma-separated URLs advertised to etcd clients.
         ///
