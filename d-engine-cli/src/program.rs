@@ -5,7 +5,8 @@ use std::process::ExitCode;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use d_engine::config::{Engine, StorageOptions};
-use d_engine::{Backend, Error, Node, NodeBuilder, NodeConfig, NodeStores};
+use d_engine::recovery::NodeStores;
+use d_engine::{Backend, Error, Node, NodeBuilder, NodeConfig};
 
 use crate::task::{Serving, Task};
 
@@ -127,7 +128,8 @@ pub(crate) fn default_engine() -> Engine {
 
 /// Selects this program's default engine, unless the configuration or the data directory names an engine.
 pub(crate) fn with_default_engine(config: NodeConfig) -> NodeConfig {
-    let is_open = config.storage.engine.is_none() && matches!(d_engine::engine_of(&config.node.data_dir), Ok(None));
+    let is_open =
+        config.storage.engine.is_none() && matches!(d_engine::storage::engine_of(&config.node.data_dir), Ok(None));
     if is_open && default_engine() != Engine::File { config.engine(default_engine()) } else { config }
 }
 

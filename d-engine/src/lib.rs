@@ -161,7 +161,7 @@ mod transport;
 mod util;
 mod view;
 
-pub use builder::NodeBuilder;
+pub use builder::{Assembled, NodeBuilder};
 /// The type of keys and values. Copy a borrowed one with `key.to_owned()` or `Bytes::copy_from_slice`.
 ///
 pub use bytes::Bytes;
@@ -178,6 +178,13 @@ pub use node_core::Committed;
 #[cfg(feature = "embedded")]
 pub use shortcuts::start;
 pub use snapshots::archive;
+#[doc(no_inline)]
+pub use {
+    cluster::Operation,
+    key_value::Range,
+    state_machine::{Entry, Error, KvStateMachine, LogId, Result, SnapshotMetadata, StateMachine},
+    storage::{Backend, HardState, KvStore, StorageEngine},
+};
 
 /// Low-level: the encoding of key-value commands, for programs that read the committed log or wrap the built-in state machine. To read
 /// and write keys, use [`KeyValue`].
@@ -241,6 +248,7 @@ pub mod cluster {
         Operation, Quota, Reach, RepairReport, ScrubReport, TransferProgress,
     };
     pub use d_engine_core::Membership;
+    pub use d_engine_raft::StartError;
 }
 
 /// Runs a node over the application's own connections, without a port of its own.
@@ -369,42 +377,6 @@ pub mod recovery {
     pub use d_engine_kv::Seed;
 }
 
-// Root paths that released programs use. The items are documented in the modules above.
-#[doc(hidden)]
-#[cfg(feature = "embedded")]
-pub use shortcuts::{file_stores, stores};
-#[doc(hidden)]
-pub use {
-    builder::SharedStateMachine,
-    d_engine_core::{Backend, Error, Result, StateMachine, StorageEngine},
-    d_engine_kv::{Handler, KvStateMachine},
-    data_dir::engine_name::engine_of,
-    transport::in_process::LocalRouter,
-    util::clock::{BootClock, Clock},
-    view::Leadership,
-};
-#[doc(hidden)]
-pub use {
-    config::{
-        ClusterSection, Compression, ConfigProblem, Explained, LimitsSection, NodeSection, Origin, Place, RaftSection,
-        SnapshotSection, StorageSection,
-    },
-    d_engine_api::{
-        Delete, Digest, KvChange, KvLease, KvOp, KvOpResult, LeaderHint, MemberStatus, MembershipError, NodeStatus,
-        Operated, Operation, Put, Range, Reason, Relation, Session, SnapshotHead, SnapshotSource, TransferProgress,
-        Txn, Watch, Watched, Watcher,
-    },
-    d_engine_core::{
-        ApplyResult, Entry, EntryKind, HardState, KvAnswer, KvCommand, KvOutcome, KvQuery, KvRecord, KvStore, LogId,
-        Membership, SnapshotChecksum, SnapshotMetadata, SnapshotView, WatchSink,
-    },
-    d_engine_kv::SnapshotContent,
-    d_engine_raft::StartError,
-    rebuild::{NewCluster, NodeStores, RebuildError, Recovered, Restore, Survivor, restore},
-};
-// Superseded by `NodeBuilder::start`, `NodeBuilder::check` and `Node::builder`.
-#[doc(hidden)]
-pub use builder::Assembled;
 // For the binary, which opens the log of any backend.
 #[doc(hidden)]
 pub use backend::{AnyBackend, Storage as AnyStorage};
@@ -434,10 +406,10 @@ pub use d_engine_rocksdb as rocksdb;
 /// Storage on sled. Read its limitations before you use it.
 #[cfg(feature = "sled")]
 pub use d_engine_sled as sled;
-/// Superseded by the same items in `d-engine-test-suite`.
-#[doc(hidden)]
+/// The laws for a storage engine, from `d-engine-test-suite`.
 #[cfg(feature = "test-suite")]
-pub use d_engine_test_suite::{Ext4, state_machine_test, storage_engine_test};
+#[doc(no_inline)]
+pub use d_engine_test_suite::storage_engine_test;
 
 /// Compiles the example of the README.
 #[cfg(doctest)]

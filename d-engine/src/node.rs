@@ -50,7 +50,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub(crate) fn new(core: Arc<NodeCore>, shutdown: Arc<Shutdown>, declared: crate::ClusterSection) -> Self {
+    pub(crate) fn new(core: Arc<NodeCore>, shutdown: Arc<Shutdown>, declared: crate::config::ClusterSection) -> Self {
         let mut config = core.config.clone();
         config.cluster = declared;
         let key_value = KeyValue::new(core);
@@ -312,7 +312,7 @@ impl Node {
     /// member. Adding a node that is already a member with the same address and data directory succeeds without changing the membership.
     ///
     /// # Errors
-    /// `Rejected` with a [`MembershipError`](crate::MembershipError) means that nothing changed. [`ClientError::Unknown`] means that the
+    /// `Rejected` with a [`MembershipError`](crate::cluster::MembershipError) means that nothing changed. [`ClientError::Unknown`] means that the
     /// change may have been made. Membership changes are idempotent, so it is safe to retry.
     ///
     /// # Cancel safety
@@ -380,7 +380,7 @@ impl Node {
     /// one election timeout. A target that is behind in applying its log first gets half of the request timeout for that.
     ///
     /// # Errors
-    /// `Rejected` with [`MembershipError::NotTransferred`](crate::MembershipError::NotTransferred) means that the transfer failed; the
+    /// `Rejected` with [`MembershipError::NotTransferred`](crate::cluster::MembershipError::NotTransferred) means that the transfer failed; the
     /// error gives the reason. [`ClientError::Unknown`] means that no new leader was known in time; the target may still win.
     pub async fn transfer_leadership(&self, to: NodeId) -> Result<Operated> {
         self.operate(Operation::Transfer { to }).await

@@ -25,6 +25,8 @@ use tokio::runtime::Handle;
 
 use crate::apply::last_applied::{generate_snapshot, with_term};
 use crate::backend::Storage;
+use crate::builder::SharedStateMachine;
+use crate::config::SnapshotSection;
 use crate::damage::crash_point;
 use crate::data_dir::machine_name;
 use crate::data_dir::restore_marker::{self, RESTORING};
@@ -34,7 +36,7 @@ use crate::remote::claims::{Takeover, take_over};
 use crate::remote::{Created, Remote};
 use crate::snapshots::store::{Configuration, Record, SnapshotStore};
 use crate::util::fs::{entries, make_dir_all};
-use crate::{NodeBuilder, NodeId, SharedStateMachine, SnapshotSection, StartupError};
+use crate::{NodeBuilder, NodeId, StartupError};
 pub use adopt::adopt;
 pub use data_check::{DataCheck, check_archive, save_checked};
 pub use recover::{Recovered, SalvageOptions, Salvaged, Survivor};

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::config::Engine;
-use crate::{Node, NodeConfig, NodeStores, StartupError};
+use crate::rebuild::NodeStores;
+use crate::{Node, NodeConfig, StartupError};
 
 /// How long a single-node cluster may take to become ready.
 const READY: Duration = Duration::from_secs(30);

@@ -11,14 +11,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use d_engine::archive::{Archive, SaveOptions, save};
+use d_engine::cluster::LocalRouter;
 use d_engine::config::Engine;
-use d_engine::recovery::adopt;
-use d_engine::{
-    Ext4, LocalRouter, LogId, Node, NodeConfig, Restore, SnapshotSource, StartupError, Survivor, file_stores, restore,
-};
+use d_engine::recovery::{Restore, SnapshotSource, Survivor, adopt, file_stores, restore};
+use d_engine::{LogId, Node, NodeConfig, StartupError};
+use d_engine_test_suite::Ext4;
 use support::rows::{Content, Form, PLAIN, count_on};
 use support::{builder, eventually, ready};
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 const CUTS: u32 = 24;

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use d_engine::{Client, ClientOptions, NodeStatus};
+use d_engine::cluster::NodeStatus;
+use d_engine::{Client, ClientOptions};
 use d_engine_harness::processes::{LocalCluster, Usage};
 use three_nodes::Result;
 use tokio::time::{sleep, timeout};

@@ -1,7 +1,8 @@
 //! Fills a state through a client, and verifies it.
 
 use bytes::Bytes;
-use d_engine::{Client, Txn};
+use d_engine::Client;
+use d_engine::key_value::Txn;
 use three_nodes::Result;
 use tokio::task::JoinSet;
 

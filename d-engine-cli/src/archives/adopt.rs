@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use d_engine::config::Engine;
-use d_engine::{NewCluster, NodeConfig, RebuildError, StartupError};
+use d_engine::recovery::{NewCluster, RebuildError};
+use d_engine::{NodeConfig, StartupError};
 use serde_json::json;
 
 use super::restore::start_command;

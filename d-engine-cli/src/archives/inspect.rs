@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
+use d_engine::Error;
 use d_engine::archive::Archive;
 use d_engine::recovery::{DataCheck, check_archive};
+use d_engine::state_machine::SnapshotContent;
 use d_engine::state_machine::app::Summary;
-use d_engine::{Error, SnapshotContent};
 use serde_json::{Value, json};
 
 use super::recover::refusal;

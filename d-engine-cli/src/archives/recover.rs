@@ -4,7 +4,8 @@ use std::io::{BufRead as _, IsTerminal as _};
 use std::path::PathBuf;
 
 use clap::Args;
-use d_engine::{RebuildError, Recovered, StartupError, Survivor};
+use d_engine::StartupError;
+use d_engine::recovery::{RebuildError, Recovered, Survivor};
 use serde_json::json;
 
 use super::restore::{print_start, start_command};

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use d_engine::config::Engine;
-use d_engine::{Error, NewCluster, RebuildError, StartupError};
+use d_engine::recovery::{NewCluster, RebuildError};
+use d_engine::{Error, StartupError};
 use serde_json::json;
 
 use super::revisions::{RevisionArguments, print_note, warn_of_users};
@@ -79,10 +80,10 @@ pub(super) async fn restore(arguments: Restore) -> Result<(), Failure> {
     owner::require(&dir, Archive::Input(&file))?;
     let Source { archive, is_etcd } = source::open(&file, &dir)?;
     let listen = members.iter().find(|(node, _)| *node == node_id).map(|(_, address)| address.clone());
-    let request = d_engine::Restore::new(node_id, members).cluster_name(cluster_name).revisions(asked);
+    let request = d_engine::recovery::Restore::new(node_id, members).cluster_name(cluster_name).revisions(asked);
     let request = if access_off { request.access_off() } else { request };
     let request = if allow_damage { request.allow_damage() } else { request };
-    let made = d_engine::restore(archive, &dir, request, open).await;
+    let made = d_engine::recovery::restore(archive, &dir, request, open).await;
     let made = made.map_err(|error| refusal(&error))?;
     let NewCluster { cluster, at, revisions, is_unverified, .. } = made;
     let (index, term, shown) = (at.index, at.term, dir.display().to_string());

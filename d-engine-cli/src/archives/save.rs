@@ -4,9 +4,10 @@ use std::io::{IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use d_engine::Error;
 use d_engine::archive::{ArchiveHead, SaveOptions};
-use d_engine::recovery::{DataCheck, save_checked};
-use d_engine::{Error, SnapshotChecksum, SnapshotSource};
+use d_engine::recovery::{DataCheck, SnapshotSource, save_checked};
+use d_engine::state_machine::SnapshotChecksum;
 use d_engine_net::{Client, ClientError, Download};
 use serde_json::{Value, json};
 

@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use clap::Args;
+use d_engine::cluster::StartError;
 use d_engine::config::{Engine, StorageOptions};
-use d_engine::recovery::{SalvageOptions, Salvaged};
+use d_engine::recovery::{RebuildError, SalvageOptions, Salvaged, Survivor};
 use d_engine::storage::{Remedy, StoreLocation};
-use d_engine::{Error, RebuildError, StartError, StartupError, Survivor};
+use d_engine::{Error, StartupError};
 
 use super::recover::refusal;
 use crate::common::engine::{available, store_location, warn_of_takeover};
@@ -43,7 +44,7 @@ pub(super) async fn open_stopped(
     arguments: SalvageArguments,
     purpose: Purpose,
 ) -> Result<Survivor, Failure> {
-    let engine = d_engine::engine_of(dir).or_try("d-engine --version")?;
+    let engine = d_engine::storage::engine_of(dir).or_try("d-engine --version")?;
     engine.map_or(Ok(()), available)?;
     let engine = engine.unwrap_or_else(program::default_engine);
     let options = arguments.options.load(engine)?;

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use d_engine::command::{AccessError, AccessNeed, AccessRights, KeySpan, Permissions};
+use d_engine::command::{AccessError, AccessNeed, AccessRights, KeySpan, KvRecord, Permissions};
 use d_engine::coordination::{Claim, CoordinationError, Elected, Lock};
-use d_engine::{KeyValue, KvRecord, Range};
+use d_engine::{KeyValue, Range};
 use d_engine_net::{Client, ClientError, Reason};
 use serde_json::json;
 use tokio::time::timeout;

@@ -5,9 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use d_engine::cluster::inspect_host;
+use d_engine::cluster::{StartError, inspect_host};
 use d_engine::config::Engine;
-use d_engine::{NodeConfig, StartError, StartupError, engine_of};
+use d_engine::storage::engine_of;
+use d_engine::{NodeConfig, StartupError};
 use d_engine_net::Client;
 use tokio::net::{TcpListener, lookup_host};
 use tokio::task::spawn_blocking;

@@ -16,7 +16,7 @@ use std::ffi::OsString;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use d_engine::KvCommand;
+use d_engine::command::KvCommand;
 use d_engine_net::{ClientError, ReadMode};
 
 use crate::common::failure::{Failure, OrFail as _};

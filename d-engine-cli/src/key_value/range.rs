@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use bytes::Bytes;
 use clap::Args;
-use d_engine::KvRecord;
+use d_engine::command::KvRecord;
 use d_engine_net::{Client, Range};
 use serde_json::json;
 

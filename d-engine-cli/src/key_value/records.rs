@@ -1,7 +1,7 @@
 //! Formatting of records and keys.
 
 use bytes::Bytes;
-use d_engine::KvRecord;
+use d_engine::command::KvRecord;
 use serde_json::{Value, json};
 
 use crate::common::output::{print_bytes, print_error, print_table, set_bytes};

@@ -12,9 +12,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use d_engine::ClientError;
 use d_engine::cluster::FailureKind;
 use d_engine::config::Engine;
-use d_engine::{ClientError, Reason};
+use d_engine::key_value::Reason;
 use d_engine_harness::processes::{Lifetime, free_ports};
 use d_engine_net::{Client, ClientOptions};
 use serde::{Deserialize, Serialize};

@@ -11,8 +11,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use d_engine::Error;
 use d_engine::config::Engine;
-use d_engine::storage::Identity;
-use d_engine::storage::{BackendOptions, StoreLocation};
+use d_engine::storage::{BackendOptions, Identity, StoreLocation};
 
 use crate::common::engine::{available, engine, store_location, warn_of_takeover};
 use crate::common::failure::{Failure, OrFail as _};
@@ -65,7 +64,7 @@ pub(crate) async fn log(command: Log) -> Result<(), Failure> {
                 view.damage.extend(
                     state::damage(&target.dir, &std::env::temp_dir(), &options).or_try("d-engine log check --help")?,
                 );
-                if let Ok(Some(backend)) = d_engine::engine_of(&target.dir) {
+                if let Ok(Some(backend)) = d_engine::storage::engine_of(&target.dir) {
                     check_access(backend, &view.damage, &target.dir)?;
                 }
             }
@@ -132,7 +131,7 @@ async fn read(target: &Target, checks_state: bool) -> Result<(View, BackendOptio
     };
     available(engine)?;
     // The options belong to the directory's backend, even if that keeps its log in files.
-    let backend = d_engine::engine_of(&dir.join("..")).ok().flatten().unwrap_or(engine);
+    let backend = d_engine::storage::engine_of(&dir.join("..")).ok().flatten().unwrap_or(engine);
     let options = target.options.load(backend)?.to_backend_options();
     warn_of_takeover(if checks_state && dir != target.dir { backend } else { engine }, &target.dir)?;
     let view = View::read(engine, &dir, &options).await;
@@ -158,7 +157,7 @@ fn engine_of(dir: &Path) -> Result<Engine, Error> {
         return Ok(Engine::File);
     }
     let is_inside = dir.canonicalize().is_ok_and(|dir| dir.ends_with("log"));
-    if is_inside && let Some(other @ Engine::Other(_)) = d_engine::engine_of(&dir.join(".."))? {
+    if is_inside && let Some(other @ Engine::Other(_)) = d_engine::storage::engine_of(&dir.join(".."))? {
         return Ok(other);
     }
     let is_made_with = |engine: &Engine| dir.join(engine.name()).is_dir();

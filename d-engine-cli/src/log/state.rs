@@ -21,7 +21,7 @@ pub(super) fn damage(dir: &Path, temporary: &Path, options: &BackendOptions) -> 
     }
     let data = dir.join("kv");
     // A checkpoint identifies its backend, even if the label is damaged.
-    let engine = if data.join("checkpoint").exists() { Some(Engine::File) } else { d_engine::engine_of(dir)? };
+    let engine = if data.join("checkpoint").exists() { Some(Engine::File) } else { d_engine::storage::engine_of(dir)? };
     let checked = match engine.filter(|_| data.is_dir()).map(|engine| (engine, engine.backend())) {
         None => Ok(()),
         Some((Engine::File, _)) => FileKvStore::check(&data),

@@ -5,7 +5,8 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 
 use d_engine::config::Engine;
-use d_engine::{NodeConfig, StartupError, engine_of};
+use d_engine::storage::engine_of;
+use d_engine::{NodeConfig, StartupError};
 use d_engine_net::ListenerStatus;
 
 use super::log::warn;

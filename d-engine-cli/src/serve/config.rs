@@ -8,7 +8,8 @@ mod reference;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use d_engine::{ConfigErrors, Explained, NodeConfig, Origin};
+use d_engine::config::{Explained, Origin};
+use d_engine::{ConfigErrors, NodeConfig};
 use serde_json::{Value, json};
 
 use crate::common::failure::Failure;

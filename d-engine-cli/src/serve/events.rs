@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use d_engine::cluster::{FailureKind, NodeReport};
-use d_engine::{Node, NodeStatus};
+use d_engine::Node;
+use d_engine::cluster::{FailureKind, NodeReport, NodeStatus};
 
 use super::log::{info, warn};
 use super::warnings::Warnings;
@@ -128,7 +128,8 @@ fn remedy(report: &NodeReport, warnings: &Warnings) -> String {
 
 #[cfg(test)]
 mod tests {
-    use d_engine::{MemberStatus, NodeConfig};
+    use d_engine::NodeConfig;
+    use d_engine::cluster::MemberStatus;
 
     use super::*;
 

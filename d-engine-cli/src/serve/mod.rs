@@ -27,8 +27,9 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
-use d_engine::config::Engine;
-use d_engine::{Error, NodeConfig, Origin, RepairNotice, StartError, StartupError};
+use d_engine::cluster::StartError;
+use d_engine::config::{Engine, Origin};
+use d_engine::{Error, NodeConfig, RepairNotice, StartupError};
 
 use crate::common::engine::{available, engine, is_volatile};
 use crate::common::failure::{Failure, OrFail as _};

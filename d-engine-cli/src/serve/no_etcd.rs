@@ -1,6 +1,7 @@
 //! Replaces `etcd.rs` in a build without the feature `etcd`, and rejects the etcd port.
 
-use d_engine::{Explained, Node, NodeConfig, RepairNotice};
+use d_engine::config::Explained;
+use d_engine::{Node, NodeConfig, RepairNotice};
 use tokio::sync::oneshot;
 
 use crate::common::failure::Failure;

@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use d_engine::{Node, NodeStatus};
+use d_engine::Node;
+use d_engine::cluster::NodeStatus;
 use sd_notify::NotifyState;
 use tokio::time::Instant;
 

@@ -3,7 +3,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use d_engine::{Node, NodeConfig, NodeStatus};
+use d_engine::cluster::NodeStatus;
+use d_engine::{Node, NodeConfig};
 
 use super::log::warn;
 
@@ -189,7 +190,7 @@ fn may_be(known: &str, listen: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use d_engine::MemberStatus;
+    use d_engine::cluster::MemberStatus;
 
     use super::*;
 

@@ -28,7 +28,7 @@ pub(crate) struct TakeOver {
 pub(super) fn take_over(arguments: &TakeOver) -> Result<(), Failure> {
     let dir = &arguments.dir;
     let names_none = || Failure::usage(format!("{} names no store on a server", dir.display())).next(HELP);
-    let engine = d_engine::engine_of(dir).or_try("d-engine --version")?.ok_or_else(names_none)?;
+    let engine = d_engine::storage::engine_of(dir).or_try("d-engine --version")?.ok_or_else(names_none)?;
     available(engine)?;
     let mut config = NodeConfig::for_dir(dir).engine(engine);
     config.storage.options = arguments.options.load(engine)?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use d_engine::KvCommand;
+use d_engine::command::KvCommand;
 use d_engine_net::Connection;
 use serde_json::Value;
 use tokio::time::Instant;

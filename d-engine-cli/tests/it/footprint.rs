@@ -8,7 +8,8 @@ use std::hash::{DefaultHasher, Hasher as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use d_engine::{Client, ClientOptions, Delete, Put, Range, Txn};
+use d_engine::key_value::{Delete, Put, Txn};
+use d_engine::{Client, ClientOptions, Range};
 
 use crate::common::{Server, free_address};
 

@@ -163,8 +163,9 @@ fn a_running_node_and_a_directory_of_something_else_are_refused() {
 /// A directory of another engine is shown through the traits of a copy.
 #[cfg(any(feature = "rocksdb", feature = "sled"))]
 fn shows_a_directory_of<E: d_engine::storage::StorageEngine>(name: &str, open: impl FnOnce(&std::path::Path) -> E) {
+    use d_engine::state_machine::EntryKind;
     use d_engine::storage::{LogStore, MetaStore};
-    use d_engine::{Entry, EntryKind, HardState};
+    use d_engine::{Entry, HardState};
 
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use d_engine::command::{AccessNeed, KeySpan, KvRange};
-use d_engine::{ClientError, KvAnswer, KvCommand, KvOutcome, KvQuery, Leadership, ReadMode};
+use d_engine::cluster::Leadership;
+use d_engine::command::{AccessNeed, KeySpan, KvAnswer, KvCommand, KvOutcome, KvQuery, KvRange};
+use d_engine::{ClientError, ReadMode};
 use d_engine_net::admission::{Caller, Forward, Write};
 use d_engine_net::outcome_of;
 use d_engine_net::port::PortClient;

@@ -4,8 +4,7 @@
 //! and a `u64` is a state machine revision.
 
 use bytes::Bytes;
-use d_engine::KvRecord;
-use d_engine::command::KeySpan;
+use d_engine::command::{KeySpan, KvRecord};
 
 use crate::proto::mvccpb::KeyValue;
 

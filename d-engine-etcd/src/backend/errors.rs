@@ -1,8 +1,9 @@
 //! etcd's errors. Clients recognise them by their text, so nothing may be added to it.
 
+use d_engine::ClientError;
 use d_engine::access::AccessError;
-use d_engine::cluster::FailureKind;
-use d_engine::{ClientError, MembershipError, Reason};
+use d_engine::cluster::{FailureKind, MembershipError};
+use d_engine::key_value::Reason;
 use tonic::{Code, Status};
 
 /// An error that etcd's clients know.

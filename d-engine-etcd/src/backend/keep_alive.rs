@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use d_engine::{KvCommand, KvOutcome};
+use d_engine::command::{KvCommand, KvOutcome};
 use d_engine_net::admission::{Forward, Write};
 use d_engine_net::outcome_of;
 use tokio::sync::{mpsc, oneshot};

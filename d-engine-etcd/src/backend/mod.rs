@@ -10,8 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use d_engine::command::AccessControl;
-use d_engine::{ClientError, KvAnswer, KvCommand, KvQuery, Leadership, Node, ReadMode};
+use d_engine::cluster::Leadership;
+use d_engine::command::{AccessControl, KvAnswer, KvCommand, KvQuery};
+use d_engine::{ClientError, Node, ReadMode};
 use d_engine_core::sync::lock;
 use d_engine_net::admission::{Caller, Gate, Proof};
 use d_engine_net::outcome_of;

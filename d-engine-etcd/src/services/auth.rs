@@ -1,7 +1,9 @@
 //! The Auth service, backed by the users and roles of the node's access control, which guards both ports.
 
-use d_engine::command::{ADMIN_ROLE, AccessChange, AccessRole, AccessSecret, AccessUser, KeyGrant, RoleChange};
-use d_engine::{KvAnswer, KvCommand, KvQuery, ReadMode};
+use d_engine::ReadMode;
+use d_engine::command::{
+    ADMIN_ROLE, AccessChange, AccessRole, AccessSecret, AccessUser, KeyGrant, KvAnswer, KvCommand, KvQuery, RoleChange,
+};
 use tonic::{Code, Status};
 
 use super::password;

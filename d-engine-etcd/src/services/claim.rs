@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use d_engine::command::{KeySpan, KvCompare, KvDelete, KvPut, KvTest, KvTxn, KvWatch, LeaseChoice};
-use d_engine::{KvCommand, KvOp, KvOpResult, KvOutcome, Relation};
+use d_engine::command::{
+    KeySpan, KvCommand, KvCompare, KvDelete, KvOutcome, KvPut, KvTest, KvTxn, KvWatch, LeaseChoice,
+};
+use d_engine::key_value::{KvOp, KvOpResult, Relation};
 use d_engine_net::admission::{Forward, Write};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};

@@ -1,7 +1,8 @@
 //! The Cluster service. A member's id is its node id, and its peer URL is its node's address.
 
+use d_engine::cluster::MemberStatus;
 use d_engine::config::TlsMode;
-use d_engine::{MemberStatus, Operation, ReadMode};
+use d_engine::{Operation, ReadMode};
 use d_engine_net::admission::Forward;
 use tonic::Code;
 use tonic::codegen::http::Uri;

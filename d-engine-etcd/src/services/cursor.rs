@@ -4,8 +4,9 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use d_engine::ClientError;
 use d_engine::command::{KeySpan, KvWatch, WatchEnd, WatchMessage};
-use d_engine::{ClientError, KvChange};
+use d_engine::key_value::KvChange;
 use d_engine_net::admission::AdmittedWatch;
 use d_engine_net::port::PortClient;
 use d_engine_net::{WatchProgress, WatchStream};

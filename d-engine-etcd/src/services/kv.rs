@@ -1,7 +1,8 @@
 //! KV.Put, KV.DeleteRange and KV.Compact.
 
-use d_engine::command::{KvDelete, KvPut, LeaseChoice};
-use d_engine::{KvCommand, KvOpResult, KvOutcome, KvRecord, ReadMode};
+use d_engine::ReadMode;
+use d_engine::command::{KvCommand, KvDelete, KvOutcome, KvPut, KvRecord, LeaseChoice};
+use d_engine::key_value::KvOpResult;
 
 use super::{Streamed, range};
 use crate::backend::convert::{etcd_revision, key_value, machine_revision, span};

@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
-use d_engine::command::{AccessNeed, KeySpan, MAX_TTL_MS};
-use d_engine::{KvAnswer, KvCommand, KvLease, KvOutcome, KvQuery, ReadMode};
+use d_engine::ReadMode;
+use d_engine::command::{AccessNeed, KeySpan, KvAnswer, KvCommand, KvOutcome, KvQuery, MAX_TTL_MS};
+use d_engine::key_value::KvLease;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::{Records, range};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use d_engine::command::{AccessNeed, KeySpan, KvRange};
-use d_engine::{KvAnswer, Operation, ReadMode};
+use d_engine::command::{AccessNeed, KeySpan, KvAnswer, KvRange};
+use d_engine::{Operation, ReadMode};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use prost::Message as _;
 use tonic::{Code, Status};

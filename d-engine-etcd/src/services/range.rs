@@ -1,7 +1,7 @@
 //! KV.Range and KV.RangeStream. A result that fits in one page takes a single query; a larger one is a [`Selection`].
 
-use d_engine::command::{KeySpan, KvRange, MAX_KEY_LEN};
-use d_engine::{KvAnswer, KvQuery, KvRecord, ReadMode};
+use d_engine::ReadMode;
+use d_engine::command::{KeySpan, KvAnswer, KvQuery, KvRange, KvRecord, MAX_KEY_LEN};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tonic::{Code, Status};
 

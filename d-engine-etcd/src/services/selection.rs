@@ -7,8 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use d_engine::KvAnswer;
-use d_engine::command::{KvRange, MAX_KEY_LEN};
+use d_engine::command::{KvAnswer, KvRange, MAX_KEY_LEN};
 use prost::encoding::message;
 use tokio::sync::OwnedSemaphorePermit;
 

@@ -1,7 +1,7 @@
 //! KV.Txn, executed as one command. Large ranges, and ranges at a past revision, are read from history.
 
-use d_engine::command::{KeySpan, KvCompare, KvRange, KvTest, KvTxn};
-use d_engine::{KvCommand, KvOp, KvOpResult, KvOutcome, Relation};
+use d_engine::command::{KeySpan, KvCommand, KvCompare, KvOutcome, KvRange, KvTest, KvTxn};
+use d_engine::key_value::{KvOp, KvOpResult, Relation};
 use futures_util::future::BoxFuture;
 use prost::Message as _;
 use tonic::Code;

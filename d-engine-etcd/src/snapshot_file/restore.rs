@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::Path;
 
+use d_engine::Error;
 use d_engine::archive::Archive;
-use d_engine::command::MAX_TTL_MS;
+use d_engine::command::{KvRecord, MAX_TTL_MS};
 use d_engine::recovery::Seed;
-use d_engine::{Error, KvRecord};
 
 use super::{KeyEntry, ReadError, Reader};
 use crate::backend::convert::machine_revision;

@@ -15,13 +15,14 @@ use std::sync::{Arc, Weak};
 use d_engine_core::{LogStore, StateMachine};
 use tokio::runtime::Handle;
 
+use crate::NodeConfig;
 use crate::apply::ApplyQueue;
 use crate::apply::state_files::StateFiles;
+use crate::config::SnapshotSection;
 use crate::event_loop::EventLoop;
 use crate::metrics::Work;
 use crate::snapshots::store::SnapshotStore;
 use crate::space::log_sizes::LogSizes;
-use crate::{NodeConfig, SnapshotSection};
 pub(crate) use build::Built;
 use build::{Build, Method};
 pub(crate) use label::Label;

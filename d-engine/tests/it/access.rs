@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use d_engine::access::{AccessError, AccessRights, AccessToken, KeySpan};
 use d_engine::archive::{Archive, SaveOptions, save};
-use d_engine::command::{KvRequest, SessionHeader};
-use d_engine::key_value::{Delete, Put, Range, Txn, Watch, Watched};
-use d_engine::recovery::{Restore, Survivor, restore};
-use d_engine::{Client, ClientError, ClientOptions, KvCommand, Node, Operation, ReadMode, Reason, file_stores};
+use d_engine::command::{KvCommand, KvRequest, SessionHeader};
+use d_engine::key_value::{Delete, Put, Range, Reason, Txn, Watch, Watched};
+use d_engine::recovery::{Restore, Survivor, file_stores, restore};
+use d_engine::{Client, ClientError, ClientOptions, Node, Operation, ReadMode};
 
 use crate::support::{
     self, OverTcp, alone_in_memory, builder, client_of, eventually, purge_beyond, ready, shut_down, until_voter,
@@ -328,7 +328,11 @@ async fn a_node_that_has_missed_access_control_serves_no_stranger_while_it_catch
     let stranger = d_engine_net::Connection::new(cluster.address(3));
     let deadline = tokio::time::Instant::now() + support::WITHIN;
     let put = stranger.propose(KvCommand::Put { key: "app/k".into(), value: "mine".into() }.encode(), false, deadline);
-    let get = stranger.read(d_engine::KvQuery::Get { key: "app/k".into() }.encode(), ReadMode::Linearizable, deadline);
+    let get = stranger.read(
+        d_engine::command::KvQuery::Get { key: "app/k".into() }.encode(),
+        ReadMode::Linearizable,
+        deadline,
+    );
     let (put, got, other) = tokio::join!(put, get, async { ready(builder(cluster.founder(1))).await });
     assert!(put.is_err() && got.is_err(), "{put:?} {got:?}");
     assert_eq!(other.get("app/k").await.unwrap().value.unwrap(), "v");

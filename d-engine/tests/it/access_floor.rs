@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use d_engine::access::{AccessRights, AccessToken, KeySpan};
 use d_engine::file::FileStorageEngine;
-use d_engine::key_value::Watch;
+use d_engine::key_value::{Reason, Watch};
 use d_engine::storage::MetaStore as _;
-use d_engine::{Client, ClientError, ClientOptions, Node, NodeConfig, Reason, StorageEngine as _};
+use d_engine::{Client, ClientError, ClientOptions, Node, NodeConfig, StorageEngine as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 

@@ -7,15 +7,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use d_engine::access::{AccessRights, AccessToken, KeySpan};
 use d_engine::archive::{Archive, SaveOptions, save};
+use d_engine::cluster::{BootClock, Clock, LocalRouter};
 use d_engine::command::{KvCommand, Stamp};
-use d_engine::key_value::{AppError, AppEvents};
+use d_engine::key_value::{AppError, AppEvents, Reason};
 use d_engine::mem::{MemKvStore, MemStorageEngine};
-use d_engine::recovery::Revisions;
+use d_engine::recovery::{Restore, Revisions, file_stores, restore};
+use d_engine::state_machine::Handler;
 use d_engine::state_machine::app::{Context, Failure, View};
-use d_engine::{
-    BootClock, Client, ClientError, ClientOptions, Clock, Handler, KeyValue, KvStateMachine, LocalRouter, Node,
-    NodeBuilder, NodeConfig, ReadMode, Reason, Restore, file_stores, restore,
-};
+use d_engine::{Client, ClientError, ClientOptions, KeyValue, KvStateMachine, Node, NodeBuilder, NodeConfig, ReadMode};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use d_engine::access::{AccessAction, AccessRequest, AccessToken, AccessVerdict};
 use d_engine::command::{KvCommand, KvRequest};
-use d_engine::key_value::Watch;
-use d_engine::{Client, ClientError, ClientOptions, Node, NodeConfig, Operation, ReadMode, Reason};
+use d_engine::key_value::{Reason, Watch};
+use d_engine::{Client, ClientError, ClientOptions, Node, NodeConfig, Operation, ReadMode};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::support::adder::Adder;

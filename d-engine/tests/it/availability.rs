@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use d_engine::cluster::LocalRouter;
 use d_engine::file::{FileKvStore, FileStorageEngine};
 use d_engine::testing::Cluster;
-use d_engine::{ClientError, Error, KvStateMachine, LocalRouter, Node, NodeBuilder, Operation, ReadMode};
+use d_engine::{ClientError, Error, KvStateMachine, Node, NodeBuilder, Operation, ReadMode};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 

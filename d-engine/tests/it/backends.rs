@@ -8,10 +8,11 @@ use d_engine::archive::{SaveOptions, save};
 use d_engine::config::Engine;
 use d_engine::file::{FileKvStore, FileStorageEngine};
 use d_engine::mem::MemKvStore;
-use d_engine::recovery::SalvageOptions;
+use d_engine::recovery::{SalvageOptions, Survivor};
 use d_engine::sled::{SledKvStore, SledStorageEngine};
+use d_engine::state_machine::SnapshotContent;
 use d_engine::storage::BackendOptions;
-use d_engine::{Backend as _, KvStateMachine, KvStore, Node, NodeConfig, SnapshotContent, StorageEngine, Survivor};
+use d_engine::{Backend as _, KvStateMachine, KvStore, Node, NodeConfig, StorageEngine};
 use d_engine_redb::{Redb, RedbKvStore};
 use d_engine_test_suite::snapshot_matrix;
 
@@ -101,7 +102,8 @@ async fn salvage_takes_what_is_left(engine: Engine) {
     node.shutdown().await.unwrap();
     drop(node);
 
-    let salvage = || Survivor::salvage(dir, SalvageOptions::default(), move |dir| d_engine::stores(dir, Some(engine)));
+    let salvage =
+        || Survivor::salvage(dir, SalvageOptions::default(), move |dir| d_engine::recovery::stores(dir, Some(engine)));
     for (destroyed, uses_snapshot, is_log_lost, keys) in
         [("nothing", false, false, 8), ("kv", true, false, 8), ("log", true, true, 3)]
     {
@@ -119,7 +121,7 @@ async fn salvage_takes_what_is_left(engine: Engine) {
     salvage().await.unwrap().force_new_cluster().await.unwrap();
     let node = support::ready(support::builder(NodeConfig::new(1, dir))).await;
     assert_eq!(node.get("key 2").await.unwrap().value.unwrap(), "value");
-    assert_eq!(d_engine::engine_of(dir).unwrap(), Some(engine));
+    assert_eq!(d_engine::storage::engine_of(dir).unwrap(), Some(engine));
     node.shutdown().await.unwrap();
 }
 

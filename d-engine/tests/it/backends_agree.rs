@@ -3,18 +3,17 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use d_engine::cluster::Membership;
 use d_engine::command::{
-    KeySpan, KvCompare, KvDelete, KvOp, KvPut, KvRange, KvRequest, KvTest, KvTxn, LeaseChoice, LeaseMark, Relation,
-    SessionHeader,
+    KeySpan, KvAnswer, KvCommand, KvCompare, KvDelete, KvOp, KvOutcome, KvPut, KvQuery, KvRange, KvRequest, KvTest,
+    KvTxn, LeaseChoice, LeaseMark, Relation, SessionHeader,
 };
 use d_engine::file::FileKvStore;
 use d_engine::mem::MemKvStore;
 use d_engine::sled::SledKvStore;
+use d_engine::state_machine::EntryKind;
 use d_engine::storage::BackendOptions;
-use d_engine::{
-    Backend as _, Entry, EntryKind, KvAnswer, KvCommand, KvOutcome, KvQuery, KvStateMachine, Membership,
-    SnapshotMetadata, StateMachine,
-};
+use d_engine::{Backend as _, Entry, KvStateMachine, SnapshotMetadata, StateMachine};
 use d_engine_redb::Redb;
 use tempfile::TempDir;
 

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use d_engine::config::Engine;
 use d_engine::file::{FileKvStore, FileStorageEngine, Files};
 use d_engine::mem::{MemStorageEngine, Memory};
-use d_engine::storage::{BackendOptions, KvStorageEngine};
-use d_engine::{Backend, Error, Node, NodeBuilder, NodeConfig, StartupError, Survivor, engine_of};
+use d_engine::recovery::Survivor;
+use d_engine::storage::{BackendOptions, KvStorageEngine, engine_of};
+use d_engine::{Backend, Error, Node, NodeBuilder, NodeConfig, StartupError};
 use tokio::sync::watch;
 
 use crate::support::adder::Adder;

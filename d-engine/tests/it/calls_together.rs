@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine::access::{AccessRights, AccessToken, KeySpan};
+use d_engine::key_value::Reason;
 use d_engine::mem::{MemKvStore, MemStorageEngine};
-use d_engine::{Client, ClientError, ClientOptions, KvStateMachine, Node, NodeConfig, ReadMode, Reason};
+use d_engine::{Client, ClientError, ClientOptions, KvStateMachine, Node, NodeConfig, ReadMode};
 use futures_util::future::join_all;
 
 use crate::support::{OverTcp, WITHIN, alone_in_memory, builder, eventually, in_memory, ready, shut_down};

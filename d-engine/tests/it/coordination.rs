@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use d_engine::coordination::{CoordinationError, Elected, Instances, Leader, Lock, Observer, Registration};
+use d_engine::key_value::{KvChange, Watch, Watched};
 use d_engine::testing::Cluster;
-use d_engine::{ClientError, KeyValue, KvChange, Range, Watch, Watched};
+use d_engine::{ClientError, KeyValue, Range};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use d_engine::access::{AccessError, AccessRights, AccessToken, KeySpan, recover_admin};
-use d_engine::key_value::Watch;
-use d_engine::{Client, ClientError, ClientOptions, Operation, Reason};
+use d_engine::key_value::{Reason, Watch};
+use d_engine::{Client, ClientError, ClientOptions, Operation};
 
 use crate::support::{OverTcp, WITHIN, alone_in_memory, builder, client_of, eventually, ready, shut_down, until};
 

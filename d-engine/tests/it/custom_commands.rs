@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use d_engine::command::KvAnswer;
+use d_engine::key_value::{Reason, Watch};
 use d_engine::mem::MemStorageEngine;
-use d_engine::state_machine::{InMemory, InMemoryState};
-use d_engine::{
-    ClientError, Error, KvAnswer, Node, NodeConfig, ReadMode, Reason, SharedStateMachine, StateMachine, Watch,
-};
+use d_engine::state_machine::{InMemory, InMemoryState, SharedStateMachine};
+use d_engine::{ClientError, Error, Node, NodeConfig, ReadMode, StateMachine};
 use futures_util::future::{join_all, try_join_all};
 
 use crate::support::adder::Adder;

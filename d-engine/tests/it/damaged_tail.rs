@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use d_engine::cluster::LocalRouter;
 use d_engine::file::FileStorageEngine;
 use d_engine::mem::MemKvStore;
-use d_engine::{KvStateMachine, LocalRouter, Node};
+use d_engine::{KvStateMachine, Node};
 use d_engine_core::{LogStore, StorageEngine};
 use d_engine_file::FileStorageOptions;
 use d_engine_file::vfs::sim::SimDisk;
@@ -96,7 +97,8 @@ mod over_tcp {
     use std::fs;
 
     use d_engine::file::FileKvStore;
-    use d_engine::{NodeConfig, NodeStores, Operation, StartupError, Survivor};
+    use d_engine::recovery::{NodeStores, Survivor};
+    use d_engine::{NodeConfig, Operation, StartupError};
     use d_engine_raft::StartError;
 
     use super::*;

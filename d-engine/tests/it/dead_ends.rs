@@ -7,7 +7,8 @@ use std::time::{Duration, SystemTime};
 use d_engine::access::AccessToken;
 use d_engine::app::{App, Context, Handle, Progress, Retention, Table, View};
 use d_engine::cluster::{BootClock, Clock};
-use d_engine::{Client, ClientError, Node, NodeConfig, Reason, Watch};
+use d_engine::key_value::{Reason, Watch};
+use d_engine::{Client, ClientError, Node, NodeConfig};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 

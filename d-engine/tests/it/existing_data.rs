@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::PathBuf;
 
-use d_engine::cluster::CheckVerdict;
+use d_engine::cluster::{CheckVerdict, LocalRouter};
 use d_engine::recovery::{NewCluster, RebuildError, adopt};
-use d_engine::{LocalRouter, LogId, Node, NodeBuilder, NodeConfig, StartupError};
+use d_engine::{LogId, Node, NodeBuilder, NodeConfig, StartupError};
 use futures_util::future::join_all;
 
 use crate::support::rows::{Content, Form, PLAIN, count_on};

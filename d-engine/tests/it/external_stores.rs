@@ -9,13 +9,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use d_engine::archive::{Archive, SaveOptions, save};
+use d_engine::command::KvCommand;
 use d_engine::mem::{MemKvStore, MemLogStore, MemStorageEngine};
-use d_engine::recovery::{NodeStores, RebuildError, Restore, SalvageOptions, Survivor, replay, restore, state_digest};
+use d_engine::recovery::{
+    NodeStores, RebuildError, Restore, SalvageOptions, Survivor, file_stores, replay, restore, state_digest,
+};
 use d_engine::state_machine::{KvStateMachine, SnapshotChecksum, SnapshotMetadata, StateMachine};
 use d_engine::storage::{
     Entry, EntryKind, Error, LogId, LogStore, MetaStore as _, Result, StorageEngine as _, async_trait,
 };
-use d_engine::{KvCommand, Node, NodeBuilder, NodeConfig, file_stores};
+use d_engine::{Node, NodeBuilder, NodeConfig};
 
 use crate::support::faulty::{Fault, FaultyEngine, Step};
 use crate::support::ready;

@@ -5,8 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use d_engine::command::KvCommand;
+use d_engine::key_value::{Watch, Watcher};
 use d_engine::mem::{MemKvStore, MemStorageEngine};
-use d_engine::{ClientError, Error, KvCommand, KvStateMachine, Node, NodeConfig, Watch, Watcher};
+use d_engine::{ClientError, Error, KvStateMachine, Node, NodeConfig};
 
 use crate::support::faulty::{self, Faulty, FaultyEngine, Step};
 use crate::support::{WITHIN, builder, ready};

@@ -2,8 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use d_engine::command::KvCommand;
+use d_engine::key_value::{Watch, Watched};
 use d_engine::testing::Cluster;
-use d_engine::{KvCommand, LogId, Node, Watch, Watched};
+use d_engine::{LogId, Node};
 use tokio::time::timeout;
 
 use crate::support::{WITHIN, alone_in_memory, eventually, stable_leader};

@@ -6,9 +6,10 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use d_engine::cluster::FailureKind;
+use d_engine::cluster::{FailureKind, LocalRouter};
 use d_engine::config::Engine;
-use d_engine::{ClientError, Delete, LocalRouter, Node, NodeBuilder, NodeConfig};
+use d_engine::key_value::Delete;
+use d_engine::{ClientError, Node, NodeBuilder, NodeConfig};
 use d_engine_test_suite::{FileSystem, LoopDisk};
 
 use crate::support::{

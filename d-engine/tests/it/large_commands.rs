@@ -1,8 +1,9 @@
 //! Commands of up to `limits.max_command_bytes` pass through every protocol and log, also on members with a lower limit.
 
 use d_engine::config::Engine;
+use d_engine::key_value::Reason;
 use d_engine::state_machine::{InMemory, InMemoryState, Result};
-use d_engine::{Bytes, ClientError, Node, NodeBuilder, NodeConfig, Reason};
+use d_engine::{Bytes, ClientError, Node, NodeBuilder, NodeConfig};
 
 use crate::support::{OverTcp, WITHIN, builder, client_of, eventually, make_leader, ready, shut_down, until};
 

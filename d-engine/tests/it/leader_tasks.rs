@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use d_engine::ClientError;
+use d_engine::key_value::{Watch, Watched};
 use d_engine::testing::Cluster;
-use d_engine::{ClientError, Watch, Watched};
 
 use crate::support::{WITHIN, alone_in_memory, until};
 

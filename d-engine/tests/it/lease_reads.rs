@@ -6,7 +6,8 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use d_engine::{BootClock, ClientError, Clock, Node, NodeConfig, ReadMode, testing};
+use d_engine::cluster::{BootClock, Clock};
+use d_engine::{ClientError, Node, NodeConfig, ReadMode, testing};
 
 use crate::support::{WITHIN, eventually, in_memory, show_log};
 

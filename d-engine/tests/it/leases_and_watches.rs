@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use d_engine::coordination::{CoordinationError, Lock};
-use d_engine::{ClientError, KvChange, Put, Range, Watch, Watched, Watcher};
+use d_engine::key_value::{KvChange, Put, Watch, Watched, Watcher};
+use d_engine::{ClientError, Range};
 
 use crate::support::{WITHIN, alone_in_memory};
 

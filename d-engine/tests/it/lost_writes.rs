@@ -5,10 +5,11 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use d_engine::cluster::LocalRouter;
 use d_engine::file::FileStorageEngine;
-use d_engine::recovery::Survivor;
+use d_engine::recovery::{Survivor, file_stores};
 use d_engine::storage::directory::copy_dir;
-use d_engine::{Error, LocalRouter, Node, NodeConfig, StartupError, file_stores};
+use d_engine::{Error, Node, NodeConfig, StartupError};
 
 use crate::support::faulty::{Fault, FaultyEngine, Step};
 use crate::support::{builder, eventually, founder_in_process, ready, shut_down, until, until_it_votes};

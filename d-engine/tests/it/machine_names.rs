@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine::archive::{Archive, SaveOptions, save};
+use d_engine::cluster::LocalRouter;
 use d_engine::file::FileStorageEngine;
 use d_engine::mem::MemKvStore;
 use d_engine::recovery::{NodeStores, PartNames, RebuildError, Restore, restore};
-use d_engine::{KvStateMachine, LocalRouter, Node, NodeConfig, SharedStateMachine, StartupError, StateMachine};
+use d_engine::state_machine::SharedStateMachine;
+use d_engine::{KvStateMachine, Node, NodeConfig, StartupError, StateMachine};
 
 use crate::support::adder::Adder;
 use crate::support::counter::{Meter, Tally, Unnamed};

@@ -8,11 +8,14 @@ use std::time::Duration;
 use d_engine::archive::{Archive, SaveOptions, save};
 use d_engine::cluster::{CheckVerdict, FailureKind, Operation};
 use d_engine::file::FileStorageEngine;
+use d_engine::key_value::Reason;
 use d_engine::recovery::{NodeStores, Restore, SalvageOptions, Survivor, restore};
-use d_engine::state_machine::{ApplyResult, Entry, LogId, SnapshotChecksum, SnapshotMetadata};
-use d_engine::state_machine::{Bytes, CommandInfo, InMemory, InMemoryState, Result, StateDigest, async_trait};
+use d_engine::state_machine::{
+    ApplyResult, Bytes, CommandInfo, Entry, InMemory, InMemoryState, LogId, Result, SnapshotChecksum, SnapshotMetadata,
+    StateDigest, async_trait,
+};
 use d_engine::testing::Cluster;
-use d_engine::{ClientError, Error, Node, NodeConfig, Reason, StartupError, StateMachine};
+use d_engine::{ClientError, Error, Node, NodeConfig, StartupError, StateMachine};
 
 use crate::support::{builder, eventually, make_leader, show_log, stable_leader, until};
 

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use d_engine::{ClientError, LocalRouter, LogId, MembershipError, Node, NodeConfig, Operation, Reason, Watch};
+use d_engine::cluster::{LocalRouter, MembershipError};
+use d_engine::key_value::{Reason, Watch};
+use d_engine::{ClientError, LogId, Node, NodeConfig, Operation};
 use tokio::sync::watch;
 
 use crate::support::in_process as address;

@@ -1,7 +1,10 @@
 //! File-backed members that join over real sockets, and are restarted, wiped and caught up by snapshot.
 #![cfg(all(feature = "server", feature = "embedded"))]
 
-use d_engine::{Client, ClientError, Compression, MembershipError, Node, NodeConfig, Operation, Reason};
+use d_engine::cluster::MembershipError;
+use d_engine::config::Compression;
+use d_engine::key_value::Reason;
+use d_engine::{Client, ClientError, Node, NodeConfig, Operation};
 
 use crate::support::{
     self, OverTcp, builder, digests_are_equal, eventually, make_leader, purge_beyond, ready, shut_down, until,

@@ -7,10 +7,11 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use d_engine::cluster::{LocalRouter, StartError};
 use d_engine::config::Engine;
 use d_engine::recovery::{SalvageOptions, Survivor};
 use d_engine::storage::directory::copy_dir;
-use d_engine::{LocalRouter, Node, NodeBuilder, NodeConfig, StartError, StartupError};
+use d_engine::{Node, NodeBuilder, NodeConfig, StartupError};
 use futures_util::{StreamExt as _, stream};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};

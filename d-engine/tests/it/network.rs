@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use d_engine::file::FileStorageEngine;
+use d_engine::key_value::{Watch, Watched};
 use d_engine::network::{Dialer, Network, Remote, Stream, async_trait};
 use d_engine::recovery::open_repaired;
-use d_engine::{Client, ClientError, ClientOptions, Node, NodeConfig, StartupError, Watch, Watched};
+use d_engine::{Client, ClientError, ClientOptions, Node, NodeConfig, StartupError};
 use d_engine_test_suite::history::{Answer, Operation, Seen, judge};
 use futures_util::future::join_all;
 use tokio::io::{

@@ -8,13 +8,14 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, mpsc};
 
 use d_engine::archive::{SaveOptions, save};
+use d_engine::cluster::{LocalRouter, Membership};
 use d_engine::recovery::{DataCheck, adopt, check_archive};
 use d_engine::state_machine::{
     Bytes, Entry, EntryKind, Error, LogId, OnDisk, OnDiskHandle, OnDiskState, Result, SnapshotChecksum,
     SnapshotMetadata, StateDigest, StateMachine,
 };
 use d_engine::testing::Cluster;
-use d_engine::{LocalRouter, Membership, Node, NodeConfig};
+use d_engine::{Node, NodeConfig};
 use tempfile::{TempDir, tempdir};
 
 use crate::support::{eventually, in_process, ready, stable_leader, until, until_voter};

@@ -1,6 +1,8 @@
 //! The number of calls that wait for a leader is bounded, and finished calls free their slots.
 
-use d_engine::{ClientError, LocalRouter, Node, NodeConfig, Range, Reason, Txn};
+use d_engine::cluster::LocalRouter;
+use d_engine::key_value::{Reason, Txn};
+use d_engine::{ClientError, Node, NodeConfig, Range};
 
 use crate::support::{OverTcp, builder, client_of, founder_in_process, in_memory, ready};
 

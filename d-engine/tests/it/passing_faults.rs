@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 
 use d_engine::cluster::CheckVerdict::{Equal, NoMajority};
+use d_engine::cluster::LocalRouter;
 use d_engine::file::{FileKvStore, FileStorageEngine};
 use d_engine::mem::MemKvStore;
 use d_engine::state_machine::Result;
 use d_engine::storage::{Error, HardState, MetaStore, StorageEngine as _};
-use d_engine::{KvStateMachine, LocalRouter, Node, NodeBuilder, NodeConfig, StartupError};
+use d_engine::{KvStateMachine, Node, NodeBuilder, NodeConfig, StartupError};
 use d_engine_api::{ClusterView, NodeAnswer};
 
 use crate::support::faulty::{Fault, FaultyEngine, Step};

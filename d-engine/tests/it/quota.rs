@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use d_engine::cluster::LocalRouter;
 use d_engine::command::{KvCommand, KvOp};
 use d_engine::coordination::{Instances, Registration};
-use d_engine::key_value::{Delete, Put, Txn};
-use d_engine::{Client, ClientError, ClientOptions, KeyValue, KvStateMachine, LocalRouter, Node, NodeConfig, Reason};
+use d_engine::key_value::{Delete, Put, Reason, Txn};
+use d_engine::{Client, ClientError, ClientOptions, KeyValue, KvStateMachine, Node, NodeConfig};
 use futures_util::future::join_all;
 
 use crate::support::{

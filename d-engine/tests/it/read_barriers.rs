@@ -5,10 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use d_engine::command::KvCommand;
 use d_engine::file::FileStorageEngine;
 use d_engine::mem::MemKvStore;
 use d_engine::testing::Cluster;
-use d_engine::{ClientError, Error, KvCommand, KvStateMachine, LogId, Node, NodeConfig, StateMachine};
+use d_engine::{ClientError, Error, KvStateMachine, LogId, Node, NodeConfig, StateMachine};
 use tokio::time::timeout;
 
 use crate::support::faulty::{Fault, Faulty, Step};

@@ -7,15 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine::archive::{Archive, SaveOptions, save};
-use d_engine::command::{KvRequest, SessionHeader};
+use d_engine::command::{KvCommand, KvRequest, SessionHeader};
 use d_engine::file::{FileKvStore, FileStorageEngine};
-use d_engine::recovery::Revisions;
+use d_engine::key_value::{Reason, Watch, Watched};
+use d_engine::recovery::{NodeStores, RebuildError, Restore, Revisions, Survivor, file_stores, restore};
 use d_engine::sled::{SledKvStore, SledStorageEngine};
+use d_engine::state_machine::{EntryKind, SnapshotContent};
 use d_engine::storage::LogStore;
 use d_engine::{
-    ClientError, Entry, EntryKind, Error, KvCommand, KvStateMachine, Node, NodeBuilder, NodeConfig, NodeStores,
-    ReadMode, Reason, RebuildError, Restore, SnapshotContent, StartupError, StateMachine, StorageEngine, Survivor,
-    Watch, Watched, file_stores, restore,
+    ClientError, Entry, Error, KvStateMachine, Node, NodeBuilder, NodeConfig, ReadMode, StartupError, StateMachine,
+    StorageEngine,
 };
 
 use crate::support;
@@ -97,7 +98,7 @@ async fn sessions_leases_and_watches_go_on_in_the_restored_cluster() {
     let request = KvRequest::new(put, Some(header)).encode();
     let answer = node.propose(request.clone()).await.unwrap().response;
     let lease = node.lease_grant(Duration::from_secs(600)).await.unwrap().id;
-    node.put_with(d_engine::Put::new("held", "x").lease(lease)).await.unwrap();
+    node.put_with(d_engine::key_value::Put::new("held", "x").lease(lease)).await.unwrap();
     let path = dir.path().join("archive");
     let mut archive = archive_of(&node, &path).await;
     let content = SnapshotContent::read(archive.snapshot().unwrap()).unwrap();

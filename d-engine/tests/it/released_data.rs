@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use d_engine::access::{AccessRights, KeySpan};
 use d_engine::archive::{Archive, SaveOptions, save};
+use d_engine::cluster::LocalRouter;
 use d_engine::command::{KvAnswer, KvQuery, KvRecord};
 use d_engine::file::{FileKvStore, FileStorageEngine, Files};
 use d_engine::key_value::Range;
@@ -14,7 +15,7 @@ use d_engine::key_value::Range;
 use d_engine::rocksdb::RocksDb;
 use d_engine::sled::{Sled, SledKvStore, SledStorageEngine};
 use d_engine::state_machine::SnapshotContent;
-use d_engine::{Backend, KvStateMachine, KvStore, LocalRouter, Node, NodeBuilder, StorageEngine};
+use d_engine::{Backend, KvStateMachine, KvStore, Node, NodeBuilder, StorageEngine};
 use d_engine_redb::Redb;
 use serde_json::Value;
 

@@ -6,12 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use d_engine::cluster::LocalRouter;
+use d_engine::command::KvCommand;
 use d_engine::file::{FileKvStore, FileStorageEngine, Files};
 use d_engine::mem::MemKvStore;
 use d_engine::recovery::open_repaired;
 use d_engine::state_machine::{Bytes, InMemory, InMemoryState};
 use d_engine::storage::{BackendOptions, Error, KvStore as _, WriteBatch};
-use d_engine::{Backend, KvCommand, KvStateMachine, LocalRouter, Node, NodeBuilder, NodeConfig, StartupError};
+use d_engine::{Backend, KvStateMachine, Node, NodeBuilder, NodeConfig, StartupError};
 use tokio::time::{sleep, timeout};
 
 use crate::support::faulty::{Fault, Faulty, Step};

@@ -6,14 +6,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use d_engine::archive::{Archive, ArchiveHead, SaveOptions, save};
+use d_engine::command::KvCommand;
 use d_engine::file::FileStorageEngine;
 use d_engine::mem::{MemKvStore, MemStorageEngine};
-use d_engine::recovery::replay;
+use d_engine::recovery::{NodeStores, RebuildError, file_stores, replay};
+use d_engine::state_machine::{EntryKind, SnapshotContent};
 use d_engine::storage::LogStore;
-use d_engine::{
-    Entry, EntryKind, Error, KvCommand, KvStateMachine, Node, NodeStores, RebuildError, SnapshotContent, StorageEngine,
-    file_stores,
-};
+use d_engine::{Entry, Error, KvStateMachine, Node, StorageEngine};
 use futures_util::stream;
 
 async fn archive_of(node: &Node, path: &Path) -> ArchiveHead {
@@ -51,7 +50,7 @@ async fn the_log_of_a_node_replays_to_the_state_of_that_node_in_any_chunks_on_an
     // The restart adds a no-op.
     let node = d_engine::start(dir.join("node")).await.unwrap();
     let lease = node.lease_grant(Duration::from_secs(600)).await.unwrap().id;
-    node.put_with(d_engine::Put::new("held", "x").lease(lease)).await.unwrap();
+    node.put_with(d_engine::key_value::Put::new("held", "x").lease(lease)).await.unwrap();
     node.delete("a").await.unwrap();
     let revision = node.get("held").await.unwrap().revision;
     node.shutdown().await.unwrap();

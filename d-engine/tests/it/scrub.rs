@@ -6,8 +6,9 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use d_engine::archive::{SaveOptions, save};
-use d_engine::recovery::{SalvageOptions, Salvaged, check_snapshots};
-use d_engine::{Node, NodeConfig, RebuildError, SnapshotContent, Survivor, file_stores};
+use d_engine::recovery::{RebuildError, SalvageOptions, Salvaged, Survivor, check_snapshots, file_stores};
+use d_engine::state_machine::SnapshotContent;
+use d_engine::{Node, NodeConfig};
 
 use crate::support::{builder, ready, until};
 

@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use d_engine::cluster::FailureKind;
+use d_engine::cluster::{FailureKind, StartError};
 use d_engine::config::Engine;
-use d_engine::{Node, NodeConfig, Operation, StartError, StartupError};
+use d_engine::{Node, NodeConfig, Operation, StartupError};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 

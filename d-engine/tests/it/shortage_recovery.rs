@@ -12,9 +12,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine::access::AccessToken;
-use d_engine::cluster::FailureKind;
+use d_engine::cluster::{FailureKind, LocalRouter};
 use d_engine::config::Engine;
-use d_engine::{ClientError, Delete, LocalRouter, Node, NodeBuilder, NodeConfig, Put, Txn};
+use d_engine::key_value::{Delete, Put, Txn};
+use d_engine::{ClientError, Node, NodeBuilder, NodeConfig};
 use d_engine_test_suite::{FileSystem, LoopDisk};
 use tokio::time::{Instant, sleep, timeout};
 

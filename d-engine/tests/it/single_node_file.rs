@@ -1,7 +1,8 @@
 //! One file-backed node: the embedded default.
 
 use bytes::Bytes;
-use d_engine::{ClientError, KvCommand, NodeConfig, Range, StartupError};
+use d_engine::command::KvCommand;
+use d_engine::{ClientError, NodeConfig, Range, StartupError};
 use tokio::sync::watch;
 
 use crate::support;

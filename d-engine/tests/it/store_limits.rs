@@ -4,15 +4,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use d_engine::cluster::MemberStatus;
+use d_engine::command::KvCommand;
 use d_engine::file::FileKvStore;
-use d_engine::key_value::AppError;
+use d_engine::key_value::{AppError, Delete, Put, Reason, Txn};
 use d_engine::mem::MemKvStore;
+use d_engine::state_machine::Handler;
 use d_engine::state_machine::app::{Context, Failure, View};
 use d_engine::storage::{
     Backend, BackendOptions, Bytes, Direction, KeyRange, KvStorageEngine, KvStore, KvView, Result, StoreLimits,
     WriteBatch, WriteOp,
 };
-use d_engine::{ClientError, Delete, Handler, KvCommand, KvStateMachine, Node, NodeConfig, Put, Range, Reason, Txn};
+use d_engine::{ClientError, KvStateMachine, Node, NodeConfig, Range};
 use d_engine_core::command::{AccessRights, KeySpan};
 
 use crate::support::hooked::{HookedStore, SortedPairs, StoreHooks};

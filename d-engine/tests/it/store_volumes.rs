@@ -5,8 +5,8 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use d_engine::archive::{Archive, SaveOptions, save};
-use d_engine::recovery::{Restore, Survivor, restore};
-use d_engine::{Error, StartupError, file_stores};
+use d_engine::recovery::{Restore, Survivor, file_stores, restore};
+use d_engine::{Error, StartupError};
 
 const STORES: [&str; 3] = ["log", "kv", "snapshots"];
 

@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use d_engine::command::KvQuery;
 use d_engine::file::FileStorageEngine;
 use d_engine::key_value::Watch;
 use d_engine::testing::{Cluster, TestError, schedule};
-use d_engine::{ClientError, KvQuery, Operation};
+use d_engine::{ClientError, Operation};
 
 use crate::support;
 use crate::support::adder::Adder;

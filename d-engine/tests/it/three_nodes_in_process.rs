@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use d_engine::cluster::LocalRouter;
 use d_engine::testing::Cluster;
-use d_engine::{ClientError, LocalRouter, NodeConfig, StartupError};
+use d_engine::{ClientError, NodeConfig, StartupError};
 
 use crate::support::{builder, eventually, founder_in_process, in_memory, show_log, stable_leader};
 

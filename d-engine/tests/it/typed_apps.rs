@@ -10,12 +10,13 @@ use std::time::{Duration, SystemTime};
 use d_engine::access::{AccessRights, AccessToken, KeySpan};
 use d_engine::app::{App, AppError, Context, Events, Handle, Table, View};
 use d_engine::archive::{SaveOptions, save};
+use d_engine::cluster::LocalRouter;
 use d_engine::command::AppEdit;
 use d_engine::config::Engine;
 use d_engine::key_value::{Reason, Watch, Watched};
 use d_engine::recovery::{Restore, Survivor, restore};
 use d_engine::testing::Cluster;
-use d_engine::{ClientError, LocalRouter, Node, NodeBuilder, NodeConfig, ReadMode};
+use d_engine::{ClientError, Node, NodeBuilder, NodeConfig, ReadMode};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 

@@ -270,7 +270,8 @@ async fn a_salvage_uses_unsealed_data_only_if_nothing_else_is_left() {
     let dir = &place.path().join("n1");
     copy_dir(stopped::<Sled>().await.path(), dir).unwrap();
     let salvage = async |is_unverified| {
-        let survivor = d_engine::Survivor::salvage(dir, Default::default(), |dir| on::<Sled>(dir).into_stores());
+        let survivor =
+            d_engine::recovery::Survivor::salvage(dir, Default::default(), |dir| on::<Sled>(dir).into_stores());
         let survivor = survivor.await.unwrap();
         assert_eq!(survivor.salvaged().unwrap().is_unverified, is_unverified);
         survivor

@@ -164,7 +164,7 @@ async fn the_state_of_another_cluster_is_rebuilt_from_the_log() {
         if engine == Engine::Sled {
             fs::rename(theirs.join("KV_CLOSED"), ours.join("KV_CLOSED")).unwrap();
         }
-        let open = move |dir: &Path| d_engine::stores(dir, Some(engine));
+        let open = move |dir: &Path| d_engine::recovery::stores(dir, Some(engine));
         let salvaged = Survivor::salvage(&ours, SalvageOptions::default(), open).await.unwrap();
         assert!(salvaged.salvaged().unwrap().snapshot.is_some(), "a salvage starts from the node's own snapshot");
         drop(salvaged);
@@ -201,7 +201,7 @@ async fn an_identity_file_keeps_a_node_in_its_cluster_until_it_is_deleted() {
     mount(&volume, &dir);
     assert_eq!(owner(config.clone()).await, "first");
 
-    let survivor = Survivor::open(&dir, d_engine::file_stores).await.unwrap();
+    let survivor = Survivor::open(&dir, d_engine::recovery::file_stores).await.unwrap();
     let recovered = survivor.force_new_cluster().await.unwrap().cluster;
     assert!(refusal(config.clone()).await.contains(&remedy));
     assert!(matches!(&Node::builder(config.clone()).check().await[..], [StartupError::OtherCluster { .. }]));

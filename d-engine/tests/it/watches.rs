@@ -4,8 +4,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use d_engine::key_value::{Delete, Watch, Watched, Watcher};
 use d_engine::testing::Cluster;
-use d_engine::{Client, ClientError, Delete, Node, NodeConfig, Watch, Watched, Watcher};
+use d_engine::{Client, ClientError, Node, NodeConfig};
 use tokio::time::timeout;
 
 use crate::support::{OverTcp, WITHIN, builder, client_of, eventually, ready, shut_down, stable_leader, until};

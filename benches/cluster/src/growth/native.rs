@@ -21,7 +21,7 @@ pub(super) async fn calls(run: &Run, lease: u64, filled: u64) -> f64 {
     meter.repeat("Native: page in reverse", async || client.range(page().reverse()).await).await;
     meter.repeat("Native: count", async || client.count(all()).await).await;
     meter.repeat("Native: count at a past revision", async || client.count_at(all(), filled).await).await;
-    let count = || Txn::new().then(d_engine::KvOp::Range(all().into_query(true)));
+    let count = || Txn::new().then(d_engine::key_value::KvOp::Range(all().into_query(true)));
     meter.repeat("Native: transaction that counts", async || client.txn(count()).await).await;
     let compare = || Txn::new().compare(KvCompare::each(KeySpan::prefix(PREFIX), KvTest::Exists(true)));
     meter.once("Native: transaction that compares all keys", client.txn(compare())).await;

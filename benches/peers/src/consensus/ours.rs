@@ -8,7 +8,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cluster_bench::Work;
 use d_engine::mem::MemStorageEngine;
-use d_engine::{LocalRouter, Node, NodeBuilder, NodeConfig};
+use d_engine::cluster::LocalRouter;
+use d_engine::{Node, NodeBuilder, NodeConfig};
 use d_engine_core::{Entry, Error, LogId, SnapshotChecksum, SnapshotMetadata, StateMachine};
 use tokio::sync::watch;
 

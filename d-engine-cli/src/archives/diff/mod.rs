@@ -8,9 +8,10 @@ use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use d_engine::Error;
 use d_engine::archive::Archive;
+use d_engine::command::KvRecord;
 use d_engine::state_machine::SnapshotKeys;
-use d_engine::{Error, KvRecord};
 use tempfile::NamedTempFile;
 
 use super::{open, unusable};

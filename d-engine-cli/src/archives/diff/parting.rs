@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use d_engine::KvRecord;
+use d_engine::command::KvRecord;
 
 /// A key's record on each side. At least one of them exists.
 pub(super) type Pair = [Option<KvRecord>; 2];

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use d_engine::KvRecord;
+use d_engine::command::KvRecord;
 use serde_json::{Value, json};
 
 use super::parting::{Change, Pair, Parting};

@@ -9,8 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use clap::Args;
-use d_engine::KvCommand;
-use d_engine::command::MAX_KEY_LEN;
+use d_engine::command::{KvCommand, MAX_KEY_LEN};
 use d_engine_net::{Client, ClientError, ClientOptions, Put, Reason, Txn};
 use indicatif::ProgressBar;
 use serde_json::json;

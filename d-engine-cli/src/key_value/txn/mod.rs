@@ -6,7 +6,7 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use d_engine::KvRecord;
+use d_engine::command::KvRecord;
 use d_engine_net::{KvOpResult, TxnResponse};
 use serde_json::{Value, json};
 

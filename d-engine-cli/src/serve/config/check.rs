@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use d_engine::Origin;
+use d_engine::config::Origin;
 
 use super::Layers;
 use crate::common::failure::Failure;
@@ -35,7 +35,7 @@ pub(super) fn check(arguments: Check) -> Result<(), Failure> {
     };
     let (config, keys) =
         Layers { config: file, ..layers }.load().map_err(|errors| Failure::usage(errors).next(next))?;
-    let engine = config.storage.engine.or_else(|| d_engine::engine_of(&config.node.data_dir).ok().flatten());
+    let engine = config.storage.engine.or_else(|| d_engine::storage::engine_of(&config.node.data_dir).ok().flatten());
     if let Some(backend) = engine.unwrap_or_else(crate::program::default_engine).backend() {
         config.storage.check_options(backend).map_err(refusal)?;
     }

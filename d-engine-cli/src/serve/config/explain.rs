@@ -1,8 +1,7 @@
 //! `config explain`: shows where each value comes from, or the documentation of one key.
 
 use clap::Args;
-use d_engine::config::{Engine, Key, key, keys, section_about};
-use d_engine::{Explained, Origin};
+use d_engine::config::{Engine, Explained, Key, Origin, key, keys, section_about};
 use serde_json::{Value, json};
 
 use super::Layers;

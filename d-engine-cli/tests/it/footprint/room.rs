@@ -12,8 +12,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use d_engine::key_value::Delete;
 use d_engine::storage::space::Volume;
-use d_engine::{Client, ClientOptions, Delete};
+use d_engine::{Client, ClientOptions};
 use d_engine_net::NodeStatus;
 
 use super::{MIB, disk_bytes};

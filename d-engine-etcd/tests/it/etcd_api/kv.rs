@@ -39,7 +39,8 @@ async fn both_apis_follow_the_configured_limit_on_operations() {
     let refused = etcd.kv().txn(puts(201)).await;
     assert_eq!(refusal(refused), "InvalidArgument etcdserver: too many operations in txn request");
 
-    let deletes = |count| (0..count).fold(d_engine::Txn::new(), |txn, number| txn.then_delete(format!("{number}")));
+    let deletes =
+        |count| (0..count).fold(d_engine::key_value::Txn::new(), |txn, number| txn.then_delete(format!("{number}")));
     let refused = etcd.node.txn(deletes(201)).await.unwrap_err().to_string();
     assert!(refused.contains("found 201, but the maximum is 200"), "{refused}");
     etcd.node.txn(deletes(200)).await.unwrap();

@@ -1,8 +1,9 @@
 //! Permissions on leases, on the etcd port and on the native port.
 
 use d_engine::access::{AccessError, AccessRights, AccessToken, KeySpan};
-use d_engine::key_value::{Put, Txn};
-use d_engine::{Client, ClientError, ClientOptions, KvCommand, Node, NodeConfig, Reason};
+use d_engine::command::KvCommand;
+use d_engine::key_value::{Put, Reason, Txn};
+use d_engine::{Client, ClientError, ClientOptions, Node, NodeConfig};
 use d_engine_etcd::proto::v3electionpb::election_client::ElectionClient;
 use d_engine_etcd::proto::v3electionpb::{CampaignRequest, LeaderKey, ProclaimRequest};
 use d_engine_etcd::proto::v3lockpb::LockRequest;

@@ -12,6 +12,7 @@ use super::{Label, Snapshots};
 use crate::apply::last_applied::{generate_snapshot, lags, stands_for};
 use crate::apply::state_files::{StateFiles, has_only_a_store};
 use crate::apply::{ApplyJob, ApplyQueue};
+use crate::config::{Compression, SnapshotSection};
 use crate::damage::{Damage, is_disk_full};
 use crate::event_loop::EventLoop;
 use crate::host::memory;
@@ -20,7 +21,6 @@ use crate::snapshots::store::progress::Step;
 use crate::snapshots::store::room::Job;
 use crate::space::budget::Size;
 use crate::util::threads::{catch, spawn};
-use crate::{Compression, SnapshotSection};
 
 /// How long a build continues during a shutdown. Without this, a program that runs only briefly might never purge its log.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);

@@ -4,11 +4,12 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+use d_engine::cluster::LocalRouter;
 use d_engine::state_machine::{
     ApplyResult, Bytes, CommandInfo, Entry, Error, LogId, Result, SnapshotChecksum, SnapshotMetadata, StateMachine,
     async_trait,
 };
-use d_engine::{ClientError, LocalRouter, Node, NodeBuilder, NodeConfig};
+use d_engine::{ClientError, Node, NodeBuilder, NodeConfig};
 use d_engine_test_suite::LoopDisk;
 
 use super::{allocate, assert_refused, disk, fill, is_short};

@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use d_engine::archive::{Archive, SaveOptions, save};
 use d_engine::cluster::FailureKind;
-use d_engine::recovery::{DataCheck, RebuildError, Restore, check_archive, restore, save_checked};
-use d_engine::{Error, Node, NodeConfig, NodeStores};
+use d_engine::recovery::{DataCheck, NodeStores, RebuildError, Restore, check_archive, restore, save_checked};
+use d_engine::{Error, Node, NodeConfig};
 
 use super::tables::{Control, newest};
 use super::{durable, purged, state_of, with_tables};

@@ -11,8 +11,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use d_engine::cluster::FailureKind;
+use d_engine::key_value::{Delete, Put, Txn, Watch};
 use d_engine::testing::Cluster;
-use d_engine::{ClientError, Delete, Node, NodeConfig, Put, Range, ReadMode, Txn, Watch};
+use d_engine::{ClientError, Node, NodeConfig, Range, ReadMode};
 use futures_util::future::{FutureExt as _, TryFutureExt as _, join_all};
 use server::{Fault, Server};
 

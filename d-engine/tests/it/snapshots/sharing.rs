@@ -5,9 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 
 use async_trait::async_trait;
-use d_engine::{
-    Entry, Error, KvStateMachine, LogId, Node, NodeConfig, SnapshotChecksum, SnapshotMetadata, StateMachine,
-};
+use d_engine::state_machine::SnapshotChecksum;
+use d_engine::{Entry, Error, KvStateMachine, LogId, Node, NodeConfig, SnapshotMetadata, StateMachine};
 use d_engine_core::{ApplyResult, SnapshotView};
 use futures_util::FutureExt as _;
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use d_engine::{ApplyResult, Entry, Error, LogId, SnapshotChecksum, SnapshotMetadata, StateMachine};
+use d_engine::state_machine::{ApplyResult, SnapshotChecksum};
+use d_engine::{Entry, Error, LogId, SnapshotMetadata, StateMachine};
 
 /// Every command is answered with the sum; a command that is no number adds nothing.
 #[derive(Default)]

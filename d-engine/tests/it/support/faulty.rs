@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use d_engine::state_machine::SnapshotChecksum;
 use d_engine::storage::{LogStore, MetaStore, StorageEngine};
-use d_engine::{Entry, Error, HardState, KvStateMachine, LogId, SnapshotChecksum, SnapshotMetadata, StateMachine};
+use d_engine::{Entry, Error, HardState, KvStateMachine, LogId, SnapshotMetadata, StateMachine};
 
 /// Calls at which a test can interfere.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

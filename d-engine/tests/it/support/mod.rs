@@ -15,11 +15,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use d_engine::cluster::MembershipError;
+use d_engine::key_value::Reason;
 use d_engine::mem::{MemKvStore, MemStorageEngine};
 use d_engine::storage::{KvStore as _, WriteBatch};
-use d_engine::{
-    Client, ClientError, ClientOptions, KvStateMachine, MembershipError, Node, NodeBuilder, NodeConfig, Reason,
-};
+use d_engine::{Client, ClientError, ClientOptions, KvStateMachine, Node, NodeBuilder, NodeConfig};
 use tokio::time::{sleep, timeout};
 
 /// Deadline of everything that a test waits for.

@@ -4,12 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use d_engine::cluster::StartError;
 use d_engine::state_machine::StateMachine as _;
 use d_engine::{Node, NodeBuilder, StartupError};
 use d_engine_data::journal::Journal;
 use d_engine_data::notebook::{Keeps, Notebook};
 use d_engine_data::{config, start, unpack};
-use d_engine_raft::StartError;
 
 use crate::support::restore_alone;
 

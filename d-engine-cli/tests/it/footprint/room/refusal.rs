@@ -1,6 +1,7 @@
 //! What clients and operators are told when every disk is short of space.
 
-use d_engine::{Client, ClientOptions, KvCommand};
+use d_engine::command::KvCommand;
+use d_engine::{Client, ClientOptions};
 use d_engine_net::Connection;
 
 use super::{MIB, Tmpfs, in_mount_namespace};

@@ -1,8 +1,10 @@
 //! The walk for the temporary file of a store without views. It runs in process, so that a snapshot stays open throughout.
 
 use bytes::Bytes;
+use d_engine::command::KvCommand;
 use d_engine::sled::SledKvStore;
-use d_engine::{Entry, EntryKind, KvCommand, KvStateMachine, StateMachine as _};
+use d_engine::state_machine::EntryKind;
+use d_engine::{Entry, KvStateMachine, StateMachine as _};
 
 use super::{AMPLE_BYTES, MIB, NEEDS, Tmpfs, VALUE_BYTES, in_mount_namespace};
 
