@@ -140,7 +140,7 @@ fn get(address: &str, path: &str) -> String {
     let mut page = String::new();
     let _ = TcpStream::connect(address).and_then(|mut stream| {
         stream.set_read_timeout(Some(common::PATIENCE))?;
-        stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").as_bytes())?;
+        stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").as_bytes())?;
         stream.read_to_string(&mut page)
     });
     page

@@ -31,7 +31,7 @@ async fn talk(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &str) ->
 /// The answer to `GET path` or another method, with further header lines.
 async fn ask(address: &str, request: &str, headers: &str) -> String {
     let stream = TcpStream::connect(address).await.unwrap();
-    talk(stream, &format!("{request} HTTP/1.1\r\nHost: n\r\nConnection: close\r\n{headers}\r\n")).await
+    talk(stream, &format!("{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}\r\n")).await
 }
 
 fn code(answer: &str) -> u16 {
@@ -92,7 +92,7 @@ async fn a_connection_serves_several_requests_and_ends_with_the_server() {
     let mut answer = [0; 1024];
     for _ in 0..3 {
         // As it comes from a slow line.
-        for part in ["G", "ET /heal", "thz HTTP/1.1\r\nHost: n\r\n", "\r\n"] {
+        for part in ["G", "ET /heal", "thz HTTP/1.1\r\nHost: localhost\r\n", "\r\n"] {
             stream.write_all(part.as_bytes()).await.unwrap();
         }
         let len = stream.read(&mut answer).await.unwrap();
@@ -111,7 +111,11 @@ async fn slow_long_and_malformed_requests_are_cut_off() {
         let limits = filled!(ServerLimits { receive_timeout: Duration::from_millis(50), header_bytes: 2000 });
         let server = FakeServer::start_limited(limits).await;
         let open = async || TcpStream::connect(&server.address).await.unwrap();
-        assert_eq!(talk(open().await, "GET /healthz HTTP/1.1\r\nHost: n\r\n").await, "", "the rest never comes");
+        assert_eq!(
+            talk(open().await, "GET /healthz HTTP/1.1\r\nHost: localhost\r\n").await,
+            "",
+            "the rest never comes"
+        );
         assert_eq!(code(&ask(&server.address, "GET /healthz", &format!("X: {}\r\n", "x".repeat(3000))).await), 431);
         assert_eq!(code(&talk(open().await, "PRINT /healthz HTTP/1.1\r\n\r\n").await), 405);
         assert_eq!(code(&talk(open().await, "hello\r\n\r\n").await), 400);
@@ -171,6 +175,18 @@ async fn the_same_paths_answer_by_http2() {
 }
 
 #[tokio::test]
+async fn http2_accepts_any_host_but_no_foreign_origin() {
+    let server = FakeServer::start().await;
+    let mut channel = dial(&server.address, &Route::default(), &Security::Plain).await.unwrap();
+    for (name, value, expected) in [("host", "proxy.example", 200), ("origin", "https://site.example", 403)] {
+        let request = http::Request::builder().uri("/status.json").header(name, value).body(Body::empty()).unwrap();
+        std::future::poll_fn(|context| channel.poll_ready(context)).await.unwrap();
+        assert_eq!(channel.call(request).await.unwrap().status(), expected, "{name}: {value}");
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn with_tls_the_port_answers_by_tls_and_tells_others_what_they_lack() {
     const GET: [&str; 2] = ["GET /healthz HTTP/1.0\r\n\r\n", "GET /status.json HTTP/1.0\r\n\r\n"];
     let files = Files::new();
@@ -180,6 +196,8 @@ async fn with_tls_the_port_answers_by_tls_and_tells_others_what_they_lack() {
         assert_eq!(code(&talk(open(files.client("client")).await, request).await), 200);
         assert_eq!(code(&talk(TcpStream::connect(&server.http).await.unwrap(), request).await), 200);
     }
+    let by_name = "GET /status.json HTTP/1.0\r\nHost: node.example\r\n\r\n";
+    assert_eq!(code(&talk(open(files.client("client")).await, by_name).await), 200);
     let nameless = || open(ClientTls::new(files.path("ca.pem")));
     assert_eq!(code(&talk(nameless().await, GET[0]).await), 200);
     let refused = talk(nameless().await, GET[1]).await;

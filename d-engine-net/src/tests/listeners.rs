@@ -128,8 +128,12 @@ async fn read_value(socket: &mut TcpStream, stream: u32) -> std::io::Result<()> 
 
 /// Sends a request, closes the sending side as scripts do, and returns the response.
 async fn ask(address: &str, path: &str) -> String {
+    ask_with(address, path, "Host: localhost\r\n").await
+}
+
+async fn ask_with(address: &str, path: &str, headers: &str) -> String {
     let (mut socket, mut response) = (TcpStream::connect(address).await.unwrap(), String::new());
-    socket.write_all(format!("GET {path} HTTP/1.1\r\nHost: n\r\n\r\n").as_bytes()).await.unwrap();
+    socket.write_all(format!("GET {path} HTTP/1.1\r\n{headers}\r\n").as_bytes()).await.unwrap();
     socket.shutdown().await.unwrap();
     socket.read_to_string(&mut response).await.unwrap();
     response
@@ -140,6 +144,32 @@ async fn a_client_that_closes_its_side_after_the_request_gets_the_response() {
     let ports = Ports::start(ServerLimits::default()).await;
     for address in ports.all() {
         assert!(ask(address, "/healthz").await.ends_with("ok\n"), "{address}");
+    }
+}
+
+#[tokio::test]
+async fn the_page_of_another_site_is_refused_and_other_clients_are_not() {
+    let ports = Ports::start(ServerLimits::default()).await;
+    for (path, headers, code) in [
+        ("/status.json", "Host: localhost:1\r\nOrigin: https://site.example\r\n", "403"),
+        ("/status.json", "Host: localhost:1\r\nOrigin: http://localhost:2\r\n", "403"),
+        ("/status.json", "Host: localhost:1\r\nOrigin: null\r\n", "403"),
+        ("/healthz", "Host: localhost:1\r\nOrigin: https://site.example\r\n", "403"),
+        ("/status.json", "Host: site.example:1\r\n", "403"),
+        ("/status.json", "Host: site.example:1\r\nOrigin: http://site.example:1\r\n", "403"),
+        ("/status.json", "Host: site.example:1\r\nContent-Type: application/grpc\r\n", "403"),
+        ("/status.json", "Host: localhost.site.example\r\n", "403"),
+        ("/status.json", "Host: 127.0.0.1.site.example\r\n", "403"),
+        ("/status.json", "Host: localhost:1\r\nOrigin: http://localhost:1\r\n", "200"),
+        ("/status.json", "Host: [::1]:1\r\n", "200"),
+        ("/status.json", "Host: 192.0.2.1:1\r\n", "200"),
+        ("/status.json", "", "200"),
+        ("/healthz", "Host: proxy.example\r\n", "200"),
+    ] {
+        for address in ports.all() {
+            let response = ask_with(address, path, headers).await;
+            assert_eq!(response.split(' ').nth(1), Some(code), "{address}{path} with {headers}: {response}");
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use hyper::{HeaderMap, Response, StatusCode};
 use super::routes::{ROUTES, Route};
 
 /// Words for people and scripts; a line feed follows them.
-pub(super) fn text(code: StatusCode, text: impl Into<String>) -> Response<Bytes> {
+pub(in crate::server) fn text(code: StatusCode, text: impl Into<String>) -> Response<Bytes> {
     let mut text = text.into();
     if !text.ends_with('\n') {
         text.push('\n');

@@ -26,7 +26,7 @@ use crate::server::limits::partial::CALL_BYTES;
 use crate::server::limits::unread::Reader;
 use crate::sync::OnceAMinute;
 use crate::wire::credentials::token_in;
-use answer::text;
+pub(super) use answer::text;
 
 /// Answers HTTP requests. Cheap to clone.
 #[derive(Clone)]

@@ -13,15 +13,18 @@ use tonic::body::Body;
 use super::accept::Arrival;
 use super::caller::{Accepted, Caller, Client, Wire, identify};
 use super::descriptors::UndecidedPlace;
+use super::origin::Hosts;
 use super::protocol::PortClient;
 use super::refusal::refuse_http2;
 use super::stream::ClientStream;
 use super::{Listener, Serves, Shared, http1, http2};
+use crate::api::Listening as _;
 use crate::peers::inbound;
 use crate::server::grpc::{framed, services};
 use crate::server::http::Allowed;
 use crate::server::identity::PeerIdentity;
 use crate::sync::Phase;
+use crate::tls::Stream;
 use crate::wire::HTTP2_FRAME_LEN;
 use crate::wire::convert::{lasting_refusal, refusal};
 
@@ -67,8 +70,12 @@ async fn serve_client(listener: &Listener, mut place: Option<UndecidedPlace>, cl
     let admitted = arrival.admit(is_node, &shared.limit_warnings);
     let objection = objection.map(lasting_refusal).or(admitted.as_ref().err().map(|why| refusal(why)));
     let reader = shared.limits.readers.connect(from);
+    let can_be_rebound = wire == Wire::Http1 && matches!(stream, Stream::Plain(_)) && listener.status().is_local();
     let mut stream = ClientStream::new(stream, wire, begun, identity, reader, admitted.unwrap_or_default());
     stream.common_name = common_name;
+    if can_be_rebound {
+        stream.hosts = Hosts::Local;
+    }
     if matches!(listener.serves, Serves::Protocol(_)) {
         stream.accept_any_authority();
     }

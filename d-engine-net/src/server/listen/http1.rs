@@ -15,8 +15,8 @@ use socket2::{SockRef, TcpKeepalive};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::Shared;
 use super::stream::ClientStream;
+use super::{Shared, origin};
 use crate::sync::Phase;
 
 /// The smallest buffer that hyper accepts.
@@ -46,9 +46,10 @@ pub(super) async fn serve<F, B>(
         let _ = socket.set_tcp_user_timeout(Some(receive_timeout));
     }
     let is_waiting = stream.fail_on_close();
+    let hosts = stream.hosts;
     let service = service_fn(|request: Request<Incoming>| {
         is_waiting.store(waits(request.uri().path()), Ordering::Relaxed);
-        answer(request.map(Body::new))
+        origin::respond(origin::check(&request, hosts).map(|()| answer(request.map(Body::new))))
     });
     let connection = Builder::new()
         .timer(TokioTimer::new())

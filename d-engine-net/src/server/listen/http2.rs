@@ -26,6 +26,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::Shared;
+use super::origin::{self, Hosts};
 use super::stream::ClientStream;
 use crate::server::http::is_grpc;
 use crate::sync::{Phase, lock};
@@ -75,7 +76,7 @@ pub(super) async fn serve<F, B>(
     let (accepted, turn_end) = (&executor.0, stream.pause_after_turn());
     let service = service_fn(|request: Request<Incoming>| {
         lock(accepted).is_next_short = may_share && is_grpc(request.headers()) && is_short(request.uri().path());
-        let call = answer(request.map(Body::new));
+        let call = origin::respond(origin::check(&request, Hosts::Any).map(|()| answer(request.map(Body::new))));
         // hyper drops a cancelled call only when it is pending, so a call that is probably cancelled yields before it does any work.
         OptionFuture::from(turn_end.is_cancelling.load(Ordering::Relaxed).then(yield_now)).then(|_| call)
     });

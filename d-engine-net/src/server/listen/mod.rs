@@ -12,6 +12,7 @@
 //! | `connection` | Passes the connection to the peer transport, the gRPC services, the HTTP endpoints or a [`Protocol`] |
 //! | `stream` | The client's socket, whose bytes `authority` and `cancellations` inspect |
 //! | `http1`, `http2` | HTTP settings: keep-alive, half-close, stream and header limits |
+//! | `origin` | Rejects the requests of other sites' web pages |
 //! | `refusal` | Tells an HTTP/2 client why its connection is rejected |
 //! | `status` | Describes the port for the status, the metrics and `doctor` |
 
@@ -23,6 +24,7 @@ mod connection;
 mod descriptors;
 mod http1;
 mod http2;
+mod origin;
 pub mod protocol;
 mod refusal;
 mod socket;

@@ -21,6 +21,7 @@ use tonic::body::Body;
 use tonic::codegen::Service as _;
 
 use super::Shared;
+use super::origin::{self, Hosts};
 use super::stream::ClientStream;
 use crate::server::grpc::health::is_for_health;
 use crate::server::http::{Allowed, is_grpc};
@@ -43,7 +44,8 @@ pub(super) async fn refuse_http2(shared: &Shared, stream: ClientStream, why: Sta
         move |mut request: Request<Incoming>| {
             let (why, http, mut health) = (why.clone(), http.clone(), health.clone());
             let (info, allowed, answered) = (info.clone(), allowed.clone(), Arc::clone(&answered));
-            async move {
+            let checked = origin::check(&request, Hosts::Any);
+            let call = async move {
                 let answer: Response<Body> = if is_for_health(request.uri().path()) {
                     request.extensions_mut().insert(info);
                     let Ok(answer) = health.call(request.map(Body::new)).await;
@@ -56,7 +58,8 @@ pub(super) async fn refuse_http2(shared: &Shared, stream: ClientStream, why: Sta
                 };
                 answered.notify_one();
                 Ok::<_, Infallible>(answer)
-            }
+            };
+            origin::respond(checked.map(|()| call))
         }
     });
     let mut server = http2::Builder::new(TokioExecutor::new());

@@ -16,6 +16,7 @@ use tokio::time::{Sleep, sleep};
 use super::authority::Scanner;
 use super::caller::Wire;
 use super::cancellations::Cancellations;
+use super::origin::Hosts;
 use crate::server::identity::{PeerIdentity, PeerInfo};
 use crate::server::limits::quota::Place;
 use crate::server::limits::unread::Reader;
@@ -36,6 +37,8 @@ pub(crate) struct ClientStream {
     identity: PeerIdentity,
     /// The common name in the client's verified certificate.
     pub(super) common_name: Option<Arc<str>>,
+    /// The hosts that HTTP/1.1 requests may name.
+    pub(super) hosts: Hosts,
     /// `None`: the client names one address, or speaks HTTP/1.1.
     scanner: Option<Box<Scanner>>,
     /// `None`: the client does not speak HTTP/2.
@@ -81,6 +84,7 @@ impl ClientStream {
             begun,
             identity,
             common_name: None,
+            hosts: Hosts::Any,
             reader,
             turn: 0,
             turn_end: None,
