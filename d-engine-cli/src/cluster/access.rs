@@ -52,8 +52,8 @@ pub(crate) enum Access {
         #[command(flatten)]
         out: TokenOutput,
     },
-    /// Revokes permissions from a user; each prefix must match a granted prefix exactly. --write leaves read access, and --read
-    /// revokes both. If no permission flag is given, the user is removed
+    /// Revokes permissions from a user; each prefix must match a granted prefix exactly. --read and --write both revoke the
+    /// whole grant. If no permission flag is given, the user is removed
     Revoke(OfUser),
     /// Issues a new token for a user. The old token stops working once the new one has been written, or after --overlap
     Token {
@@ -114,13 +114,13 @@ pub(crate) struct OfUser {
 }
 
 impl OfUser {
-    /// The permissions that the flags name. `for_read` and `for_write` are the (read, write) bits of --read and --write.
-    fn rights(&mut self, for_read: (bool, bool), for_write: (bool, bool)) -> Result<AccessRights, Failure> {
+    /// The permissions that the flags name. The prefixes of --read include write permission if `read_includes_write`.
+    fn rights(&mut self, read_includes_write: bool) -> Result<AccessRights, Failure> {
         let mut rights = AccessRights::none();
         (rights.admin, rights.backup, rights.monitor) = (self.admin, self.backup, self.monitor);
-        for (prefixes, (read, write)) in [(&mut self.read, for_read), (&mut self.write, for_write)] {
+        for (prefixes, write) in [(&mut self.read, read_includes_write), (&mut self.write, true)] {
             for prefix in std::mem::take(prefixes) {
-                rights.grants.push(KeyGrant::new(KeySpan::prefix(self.spelling.bytes(prefix)?), read, write));
+                rights.grants.push(KeyGrant::new(KeySpan::prefix(self.spelling.bytes(prefix)?), true, write));
             }
         }
         Ok(rights)
@@ -138,9 +138,8 @@ pub(crate) async fn access(command: Access) -> Result<(), Failure> {
         Access::List(client) => list(&client).await,
         Access::Grant { of, ttl, out } => grant(of, ttl, &out).await,
         Access::Revoke(mut of) => {
-            let may_leave_read_access = of.write.iter().any(|prefix| !of.read.contains(prefix));
-            // Revoking read permission also revokes write permission, but not the other way round.
-            let rights = of.rights((true, true), (false, true))?;
+            // Write permission implies read permission, so it cannot remain without it.
+            let rights = of.rights(true)?;
             let client = of.client.connect()?;
             if rights.admin || rights == AccessRights::none() {
                 // The revocation must not depend on this read, and it reports any failure itself.
@@ -152,9 +151,6 @@ pub(crate) async fn access(command: Access) -> Result<(), Failure> {
             } else {
                 client.access_revoke(&of.name, rights).await.or_check(CHECK)?;
                 done(of.client.output, &format!("revoked permissions from user {}", shown_name(&of.name)));
-                if may_leave_read_access && of.client.output == Format::Table {
-                    print_error("note: --write does not revoke read access; to revoke that too, use --read");
-                }
             }
             Ok(())
         }
@@ -215,7 +211,7 @@ async fn turn_on(admin: &str, out: &TokenOutput, client: &ClientArguments) -> Re
 }
 
 async fn grant(mut of: OfUser, ttl: Option<Duration>, out: &TokenOutput) -> Result<(), Failure> {
-    let rights = of.rights((true, false), (true, true))?;
+    let rights = of.rights(false)?;
     let (token, connection) = (AccessToken::generate(&of.name).or_check(CHECK)?, of.client.connect()?);
     let existed = has_user(&connection.access_list().await.or_check(CHECK)?, &of.name);
     let name = shown_name(&of.name);

@@ -39,9 +39,7 @@ fn an_operator_turns_access_control_on_grants_and_takes_away() {
 
     let listed = server.run_as(&admin, &["access", "list", "-o", "json"]).ok();
     assert!(listed.contains(r#""name":"app""#) && !listed.contains(&app[10..]), "{listed}");
-    let revoked = server.run_as(&admin, &["access", "revoke", "app", "--write=app/k"]);
-    assert!(revoked.err.contains("does not revoke read access"), "{}", revoked.err);
-    revoked.ok();
+    server.run_as(&admin, &["access", "revoke", "app", "--write=app/k"]).ok();
     server.run_as(&app, &["put", "app/k", "x"]).failed(1, "requires write");
     server.run_as(&admin, &["access", "revoke", "admin"]).failed(1, "the last admin");
     let renewed = server.run_as(&admin, &["access", "token", "app"]).ok();
@@ -51,6 +49,17 @@ fn an_operator_turns_access_control_on_grants_and_takes_away() {
     server.run_as(&renewed, &["get", "app/k"]).failed(1, "the user was removed");
     server.run_as(&admin, &["access", "off"]).ok();
     assert_eq!(server.run(&["get", "app/k"]).ok(), "w");
+}
+
+#[test]
+fn revoking_a_write_grant_leaves_no_read_access() {
+    let server = Server::temporary();
+    server.run(&["put", "app/k", "v"]).ok();
+    let admin = server.run(&["access", "on"]).ok();
+    let app = server.run_as(&admin, &["access", "grant", "app", "--write", "app/", "-o", "plain"]).ok();
+    assert_eq!(server.run_as(&app, &["get", "app/k"]).ok(), "v");
+    server.run_as(&admin, &["access", "revoke", "app", "--write", "app/"]).ok();
+    server.run_as(&app, &["get", "app/k"]).failed(1, "requires read");
 }
 
 #[test]
