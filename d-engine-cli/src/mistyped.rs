@@ -38,7 +38,7 @@ pub(crate) fn with_suggestion(mut error: Error, arguments: impl Iterator<Item = 
     error
 }
 
-/// Hides a malformed `--set`, and the stray words that an unquoted space has split from a value that may be secret.
+/// Hides a refused `--set`, and the stray words that an unquoted space has split from a value that may be secret.
 pub(crate) fn without_secrets(mut error: Error, arguments: impl Iterator<Item = OsString>) -> Error {
     let arguments = Vec::from_iter(arguments.map(|argument| argument.to_string_lossy().into_owned()));
     let mut suspects = Vec::new();
@@ -54,7 +54,11 @@ pub(crate) fn without_secrets(mut error: Error, arguments: impl Iterator<Item = 
     for kind in [ContextKind::InvalidValue, ContextKind::InvalidArg, ContextKind::InvalidSubcommand] {
         if matches!(error.get(kind), Some(ContextValue::String(word)) if suspects.contains(&word.as_str())) {
             error.insert(kind, ContextValue::String("<hidden>".to_owned()));
-            let tip = "a setting may hold a secret, so it is not shown; write it as --set 'SECTION.KEY=VALUE'";
+            let tip = match kind {
+                // The error already says what is wrong with the value.
+                ContextKind::InvalidValue => "a setting may hold a secret, so it is not shown",
+                _ => "a setting may hold a secret, so it is not shown; write it as --set 'SECTION.KEY=VALUE'",
+            };
             error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
         }
     }

@@ -147,7 +147,7 @@ impl BackendOption {
         Self { name, about, is_secret: false }
     }
 
-    /// Hides the value in listings, errors and the log.
+    /// Hides the value in listings, errors and the log, and makes the command line refuse it in `--set`.
     #[must_use]
     pub const fn secret(self) -> Self {
         Self { is_secret: true, ..self }
@@ -199,7 +199,7 @@ impl BackendOptions {
     pub fn require(&self, name: &str) -> Result<&str> {
         self.get(name).ok_or_else(|| {
             Error::invalid(format!(
-                "storage.options.{name} is required; set it in the configuration file, with --set, or in \
+                "storage.options.{name} is required; set it in the configuration file or in \
                  D_ENGINE__STORAGE__OPTIONS__{}",
                 name.to_ascii_uppercase()
             ))

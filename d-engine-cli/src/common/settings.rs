@@ -34,11 +34,19 @@ pub(crate) fn refusal(errors: ConfigErrors) -> Failure {
     Failure::usage(errors).next("d-engine config explain storage.options")
 }
 
-/// Parses `SECTION.KEY=VALUE`.
+/// Parses `SECTION.KEY=VALUE`, and refuses a secret option.
 pub(crate) fn setting(text: &str) -> Result<(String, String), String> {
     // Errors quote the key. If the first equals sign belongs to a URL or a password, the "key" includes part of that.
     let pair = text.split_once('=').filter(|(key, _)| !key.trim().contains([':', '/', '@', ' ', '\t']));
     let (key, value) = pair.ok_or("expected SECTION.KEY=VALUE, such as raft.heartbeat_interval_ms=50")?;
+    let name = key.trim();
+    if StorageOptions::is_secret(name) {
+        let variable = name.to_ascii_uppercase().replace('.', "__");
+        return Err(format!(
+            "{name} is secret, and other users can see the arguments of a process; set it in the configuration file \
+             or in D_ENGINE__{variable}"
+        ));
+    }
     Ok((key.to_owned(), value.to_owned()))
 }
 

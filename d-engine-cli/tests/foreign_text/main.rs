@@ -34,6 +34,7 @@ fn main() -> ExitCode {
     let (flags, filters): (Vec<_>, Vec<_>) = std::env::args().skip(1).partition(|word| word.starts_with('-'));
     let is_selected = filters.is_empty() || filters.iter().any(|filter| "foreign_text".contains(filter));
     if is_selected && !flags.iter().any(|flag| flag == "--list" || flag == "--ignored") {
+        a_secret_option_is_refused_as_an_argument();
         std::thread::scope(|scope| {
             for source in SOURCES {
                 std::thread::Builder::new()
@@ -44,6 +45,19 @@ fn main() -> ExitCode {
         });
     }
     ExitCode::SUCCESS
+}
+
+fn a_secret_option_is_refused_as_an_argument() {
+    let site = Site { dir: tempfile::tempdir().unwrap(), ports: Default::default() };
+    let run = |line: String| Ran::from(site.command(&line).output().unwrap());
+    for command in ["serve --check", "config", "config init", "doctor", "recover --force-new-cluster data"] {
+        for key in ["storage.options.url", "STORAGE.OPTIONS.URL"] {
+            let refused = run(format!("{command} --set {key}={SECRET}"));
+            assert!(refused.code == 2 && refused.err.contains("D_ENGINE__STORAGE__OPTIONS__URL"), "{refused:?}");
+            assert_lacks(&text(refused), &[SECRET]);
+        }
+    }
+    run("config --set storage.engine=talkative --set storage.options.fault=file".to_owned()).ok();
 }
 
 fn no_marker_escapes(source: &str) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use d_engine_core::{BackendOptions, Error};
+use d_engine_core::{BackendOption, BackendOptions, Error};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::value::{SettingValue, Value, quoted};
@@ -31,6 +31,11 @@ impl StorageOptions {
     /// Returns these options in the form that a backend receives, with the default cache and segment sizes.
     pub fn to_backend_options(&self) -> BackendOptions {
         self.0.iter().fold(BackendOptions::default(), |options, (name, value)| options.with(name, value))
+    }
+
+    /// Returns whether `key`, such as `storage.options.url`, names an option that any registered backend declares as secret.
+    pub fn is_secret(key: &str) -> bool {
+        option_name(key).is_some_and(|name| declarations(&name).any(|option| option.is_secret))
     }
 
     /// Refuses the options that `backend` does not declare.
@@ -89,9 +94,14 @@ pub(super) fn option_name(key: &str) -> Option<String> {
 
 /// The backend may not be selected yet, so a value is shown only if all backends with that option allow it.
 fn is_public(name: &str) -> bool {
-    let declared = Engine::known().into_iter().filter_map(Engine::backend).flat_map(|backend| backend.options);
-    let mut declared = declared.filter(|option| option.name == name).peekable();
+    let mut declared = declarations(name).peekable();
     declared.peek().is_some() && declared.all(|option| !option.is_secret)
+}
+
+/// Returns the options of this name in all known backends.
+fn declarations(name: &str) -> impl Iterator<Item = &'static BackendOption> {
+    let declared = Engine::known().into_iter().filter_map(Engine::backend).flat_map(|backend| backend.options);
+    declared.filter(move |option| option.name == name)
 }
 
 impl SettingValue for StorageOptions {
