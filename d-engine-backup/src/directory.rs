@@ -1,13 +1,15 @@
 //! What a `file://` backup needs beyond the object store: private permissions, and the removal of partial uploads. All functions block.
 
-use std::fs::{self, DirBuilder, Permissions};
+use std::fs::{self, DirBuilder};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
+
+use d_engine::storage::directory::make_private;
 
 use crate::name::{Kind, Object};
 
-/// Creates a cluster's directory for its owner only. An existing one keeps the permissions of its group.
+/// Creates a cluster's directory for its owner only, which protects the files that the object store creates in it.
 pub(crate) fn create_private(dir: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = dir.ancestors().take_while(|dir| !dir.exists()).collect();
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
@@ -20,9 +22,7 @@ pub(crate) fn create_private(dir: &Path) -> io::Result<()> {
 
 /// Some network file systems have no permissions, which must not stop the backup.
 pub(crate) fn close_to_others(path: &Path) {
-    if let Some(mode) = path.metadata().ok().map(|found| found.permissions().mode()).filter(|mode| mode & 0o007 != 0) {
-        let _ = fs::set_permissions(path, Permissions::from_mode(mode & !0o007));
-    }
+    let _ = make_private(path);
 }
 
 /// Removes the files named `OBJECT#NUMBER`, in which uploads are staged.

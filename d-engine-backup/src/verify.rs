@@ -58,7 +58,8 @@ impl Backup {
     ) -> Result<Verified, BackupError> {
         let chain = self.chain_of(cluster).await?;
         let stretches = chain.stretches();
-        let dir = tempfile::Builder::new().prefix("d-engine-verify-").tempdir_in(work_dir);
+        let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+        let dir = tempfile::Builder::new().prefix("d-engine-verify-").permissions(private).tempdir_in(work_dir);
         let dir = dir.map_err(|error| Error::io(format!("creating a directory in {}", work_dir.display()), error))?;
         let reading = Reading::new(self, progress);
         let mut check = Check { reading, open, dir: dir.path(), work_dir, verified: Verified::default() };

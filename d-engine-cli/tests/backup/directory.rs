@@ -98,7 +98,7 @@ fn a_directory_is_private_loses_its_partial_uploads_and_gets_a_base_on_request()
     assert!(json(&store.backup("base", &["--json"]).ok())["index"].is_u64());
     assert_eq!((partial.exists(), foreign.exists()), (false, true));
     let [of_cluster, of_base] = [cluster, base].map(|path| path.metadata().unwrap().permissions().mode());
-    assert_eq!((of_cluster & 0o077, of_base & 0o007), (0, 0));
+    assert_eq!((of_cluster & 0o077, of_base & 0o077), (0, 0));
 
     store.put(&server, "colour", "red");
     let last = server.json(&["put", "colour", "green"])["index"].as_u64();

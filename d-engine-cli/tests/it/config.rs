@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::TcpListener;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use crate::common::{Ran, Server, d_engine, free_address, json, run, run_with_input};
@@ -13,6 +14,7 @@ fn a_commented_file_has_no_mistakes_and_is_never_replaced() {
     let file = file.to_str().unwrap();
     assert!(run(&["config", "check", file]).failed(2, "cannot read ").err.contains("try: d-engine config init "));
     run(&["config", "init", "--set", "node.id=3", file]).ok();
+    assert_eq!(fs::metadata(file).unwrap().mode() & 0o777, 0o600);
     let text = fs::read_to_string(file).unwrap();
     assert!(text.contains("\nid = 3\n") && text.contains("\n#heartbeat_interval_ms = 100\n"), "{text}");
     assert!(text.contains("\nautomatic = true\n"), "{text}");

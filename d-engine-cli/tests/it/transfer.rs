@@ -180,6 +180,17 @@ fn a_running_etcd_is_imported_over_tls_only_if_its_certificate_is_trusted() {
 }
 
 #[test]
+fn only_its_owner_can_read_a_new_export() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let server = Server::temporary();
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("keys");
+    server.run(&["export", "--file", file.to_str().unwrap()]).ok();
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+}
+
+#[test]
 fn an_export_keeps_the_permissions_of_the_file_that_it_replaces() {
     use std::os::unix::fs::PermissionsExt;
 

@@ -34,7 +34,11 @@ impl Process {
     /// # Errors
     /// The log cannot be opened, or the program cannot be started.
     pub fn start(mut command: Command, log: &Path, lifetime: Lifetime) -> io::Result<Self> {
-        let log = File::options().create(true).append(true).open(log)?;
+        let mut options = File::options();
+        // A node's log includes its audit log, and errors that quote keys.
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        let log = options.create(true).append(true).open(log)?;
         command.stderr(log.try_clone()?).stdout(log);
         match lifetime {
             // The pipe closes with this process.

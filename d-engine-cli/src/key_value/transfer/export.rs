@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
+use d_engine::storage::directory::parent_of;
 use d_engine_net::{Client, Range};
 use serde_json::json;
 use tempfile::NamedTempFile;
@@ -116,28 +117,13 @@ pub(crate) async fn export(arguments: Export) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Creates the temporary file that will replace `path`. It is never more accessible than the file that it replaces.
+/// Creates the temporary file that will become `path`. Only its owner can read it, unless it replaces a file with another mode.
 fn replacement_for(path: &Path) -> io::Result<NamedTempFile> {
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let mut builder = tempfile::Builder::new();
-    builder.prefix(".d-engine-export-");
-    #[cfg(unix)]
-    {
-        use std::os::unix::fs::PermissionsExt;
-        match path.metadata() {
-            Ok(old) => {
-                let file = builder.tempfile_in(directory)?;
-                crate::common::owner::inherit(file.as_file(), &old);
-                return Ok(file);
-            }
-            // As for any new file, the umask applies.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                builder.permissions(PermissionsExt::from_mode(0o666))
-            }
-            Err(error) => return Err(error),
-        };
+    let file = tempfile::Builder::new().prefix(".d-engine-export-").tempfile_in(parent_of(path))?;
+    if let Ok(old) = path.metadata() {
+        crate::common::owner::inherit(file.as_file(), &old);
     }
-    builder.tempfile_in(directory)
+    Ok(file)
 }
 
 struct StandardOutput;

@@ -1,6 +1,5 @@
 //! `config init`: generates a commented configuration file.
 
-use std::fs::OpenOptions;
 use std::io::{ErrorKind, Write as _};
 use std::path::PathBuf;
 
@@ -34,9 +33,8 @@ pub(super) fn init(arguments: Init) -> Result<(), Failure> {
         return Ok(());
     };
     let name = quoted(&path.display().to_string());
-    // An option may be a secret.
-    let mut file = if config.storage.options.is_empty() { OpenOptions::new() } else { private_file() };
-    let made = file.write(true).create_new(true).open(&path);
+    // The file is where secret options go.
+    let made = private_file().write(true).create_new(true).open(&path);
     match made.and_then(|mut file| file.write_all(text.as_bytes())) {
         Ok(()) => {
             print(format_args!("created {name}; edit it, then run: d-engine serve --config {name}"));
