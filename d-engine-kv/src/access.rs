@@ -210,7 +210,7 @@ impl Access {
             }
         }
         if std::mem::take(&mut self.is_turned) {
-            batch.put(Bytes::from_static(ACCESS_KEY), encode(self.is_on));
+            batch.put(Bytes::from_static(ACCESS_KEY), encode_switch(self.is_on));
         }
     }
 
@@ -232,7 +232,7 @@ fn is_admin(user: &AccessUser) -> bool {
 }
 
 /// `version u8 = 1 | on u8`.
-fn encode(is_on: bool) -> Bytes {
+pub(crate) fn encode_switch(is_on: bool) -> Bytes {
     Bytes::copy_from_slice(&[VERSION, u8::from(is_on)])
 }
 
@@ -263,7 +263,7 @@ mod tests {
     #[test]
     fn the_switch_of_version_1_stays_readable() {
         for (is_on, golden) in [(false, [1, 0]), (true, [1, 1])] {
-            assert_eq!(encode(is_on), golden[..]);
+            assert_eq!(encode_switch(is_on), golden[..]);
             assert_eq!(decode(&golden).unwrap(), is_on);
         }
         assert!(matches!(decode(&[1]), Err(Error::Corrupt { .. })));

@@ -10,7 +10,7 @@ use d_engine::{Error, StartupError};
 use serde_json::json;
 
 use super::revisions::{RevisionArguments, print_note, warn_of_users};
-use super::source::{self, Source};
+use super::source::{self, Kind, Source};
 use super::unusable;
 use crate::common::engine::{available, engine};
 use crate::common::failure::Failure;
@@ -78,7 +78,7 @@ pub(super) async fn restore(arguments: Restore) -> Result<(), Failure> {
     available(engine)?;
     let open = program::stores(engine, options.load(engine)?);
     owner::require(&dir, Archive::Input(&file))?;
-    let Source { archive, is_etcd } = source::open(&file, &dir)?;
+    let Source { archive, kind } = source::open(&file, &dir)?;
     let listen = members.iter().find(|(node, _)| *node == node_id).map(|(_, address)| address.clone());
     let request = d_engine::recovery::Restore::new(node_id, members).cluster_name(cluster_name).revisions(asked);
     let request = if access_off { request.access_off() } else { request };
@@ -105,13 +105,17 @@ pub(super) async fn restore(arguments: Restore) -> Result<(), Failure> {
             false => "warning: the restored data was not checked for damage; `snapshot inspect` says why",
         });
     }
-    if is_etcd {
-        print_error(
-            "warning: users and roles are not restored from an etcd snapshot, so access control is off. To turn it on, \
-             run `d-engine access on`",
-        );
-    } else {
-        warn_of_users("the archive");
+    match kind {
+        Kind::Archive => warn_of_users("the archive"),
+        Kind::Etcd { is_protected } if is_protected && !access_off => print_error(format_args!(
+            "note: access control is on, but users and roles are not restored from an etcd snapshot. Once the cluster \
+             is running, create an admin on one member with: {}",
+            program::own_command(&format!("d-engine access recover {}", quoted(&shown)))
+        )),
+        Kind::Etcd { .. } => print_error(
+            "warning: users and roles are not restored from an etcd snapshot, and access control is off. To turn it \
+             on, run `d-engine access on`",
+        ),
     }
     Ok(())
 }

@@ -14,7 +14,15 @@ const OTHER_DIR: &str = "d-engine snapshot restore FILE --dir WRITABLE_DIR …";
 
 pub(super) struct Source {
     pub(super) archive: Archive,
-    pub(super) is_etcd: bool,
+    pub(super) kind: Kind,
+}
+
+pub(super) enum Kind {
+    Archive,
+    /// An etcd snapshot has no users, even if its store had access control on.
+    Etcd {
+        is_protected: bool,
+    },
 }
 
 /// Opens and verifies `path`, which is to be restored into `dir`.
@@ -31,13 +39,15 @@ pub(super) fn open(path: &Path, dir: &Path) -> Result<Source, Failure> {
     let mut signature = [0; 4];
     let is_foreign = (&file).read_exact(&mut signature).is_ok() && signature != *b"deng";
     if is_foreign {
-        return Ok(Source { archive: of_etcd(name, file, dir)?, is_etcd: true });
+        let (archive, is_protected) = of_etcd(name, file, dir)?;
+        return Ok(Source { archive, kind: Kind::Etcd { is_protected } });
     }
-    Ok(Source { archive: Archive::of_file(name, file).map_err(|error| unusable(&error))?, is_etcd: false })
+    Ok(Source { archive: Archive::of_file(name, file).map_err(|error| unusable(&error))?, kind: Kind::Archive })
 }
 
+/// Returns the snapshot as an archive, and whether it is protected.
 #[cfg(feature = "etcd")]
-fn of_etcd(name: &Path, file: File, dir: &Path) -> Result<Archive, Failure> {
+fn of_etcd(name: &Path, file: File, dir: &Path) -> Result<(Archive, bool), Failure> {
     use d_engine_etcd::snapshot_file::{ReadError, Reader};
 
     use crate::common::output::print_error;
@@ -56,11 +66,13 @@ fn of_etcd(name: &Path, file: File, dir: &Path) -> Result<Archive, Failure> {
              may also lack the latest writes; prefer a file from `etcdctl snapshot save`"
         ));
     }
-    reader.into_archive(name, scratch(dir)?).map_err(|error| unusable(&error))
+    let is_protected = reader.is_protected();
+    let archive = reader.into_archive(name, scratch(dir)?).map_err(|error| unusable(&error))?;
+    Ok((archive, is_protected))
 }
 
 #[cfg(not(feature = "etcd"))]
-fn of_etcd(name: &Path, _: File, _: &Path) -> Result<Archive, Failure> {
+fn of_etcd(name: &Path, _: File, _: &Path) -> Result<(Archive, bool), Failure> {
     let why =
         "is not a d-engine archive, and this program was built without the feature `etcd`, which reads etcd snapshots";
     Err(Failure::new(format!("{} {why}", name.display())).next("d-engine snapshot --help"))

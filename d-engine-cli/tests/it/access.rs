@@ -159,6 +159,45 @@ fn a_token_file_is_rotated_in_place_and_a_lost_one_is_recovered() {
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "no temporary file is left");
 }
 
+#[cfg(feature = "etcd")]
+#[test]
+fn a_protected_etcd_snapshot_stays_protected_unless_access_is_turned_off() {
+    use d_engine_etcd::proto::mvccpb::KeyValue;
+    use d_engine_etcd::snapshot_file::Writer;
+
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("etcd.db");
+    let mut writer = Writer::new(fs::File::create_new(&file).unwrap()).unwrap();
+    let (key, value) = ("k".into(), "v".into());
+    writer.key(&KeyValue { key, value, create_revision: 2, mod_revision: 2, version: 1, lease: 0 }).unwrap();
+    writer.protect();
+    writer.finish(2).unwrap();
+    let file = file.to_str().unwrap();
+    let restore = |name: &str, flags: &[&str]| {
+        let data = dir.path().join(name);
+        let address = crate::common::free_address();
+        let members = format!("1={address}");
+        let arguments =
+            ["snapshot", "restore", file, "--node-id", "1", "--members", &members, "--dir", data.to_str().unwrap()];
+        let ran = crate::common::run(&[&arguments[..], flags].concat());
+        assert_eq!(ran.code, 0, "{ran:?}");
+        (Server::leading(&data, 1, &address), ran.err)
+    };
+
+    let (protected, said) = restore("protected", &[]);
+    protected.run(&["get", "k"]).failed(1, "the request has no token");
+    let data = said.lines().find_map(|line| line.split_once("d-engine access recover ")).unwrap().1;
+    let admin = crate::common::run(&["access", "recover", data, "--timeout", "120"]).ok();
+    assert_eq!(protected.run_as(&admin, &["get", "k"]).ok(), "v");
+    let import = ["import", "etcd", "--snapshot", file, "--overwrite"];
+    protected.run_as(&admin, &import).ok();
+
+    let (open, _) = restore("open", &["--access-off"]);
+    assert_eq!(open.run(&["get", "k"]).ok(), "v");
+    open.run(&import).failed(1, "access control is off in the target cluster");
+    open.run(&[&import[..], &["--access-off"]].concat()).ok();
+}
+
 #[test]
 fn any_name_gets_a_working_token_and_stays_text() {
     let server = Server::temporary();

@@ -76,6 +76,11 @@ impl<'a> Connection<'a> {
         Err(ImportError::Unreachable(failures.into_values().collect::<Vec<_>>().join("; ")))
     }
 
+    /// Whether etcd has issued a token, which it does only while authentication is enabled.
+    pub(super) fn is_logged_in(&self) -> bool {
+        self.login().get().is_some_and(Option::is_some)
+    }
+
     async fn authenticate(&self, channel: Channel) -> Result<Option<AsciiMetadataValue>, Status> {
         let Some((name, password)) = self.source.user.clone() else { return Ok(None) };
         let token = match AuthClient::new(channel).authenticate(AuthenticateRequest { name, password }).await {

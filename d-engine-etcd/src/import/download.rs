@@ -57,6 +57,9 @@ pub async fn download(source: &Source, prefix: Bytes, progress: impl Fn(u64, u64
     while let Some((id, ttl_seconds)) = leases.try_next().await? {
         writer.lease(id, ttl_seconds);
     }
+    if etcd.is_logged_in() {
+        writer.protect();
+    }
     let revision = pages.request.revision;
     blocking(move || Ok(Reader::open(writer.finish(revision).map_err(ImportError::TemporaryFile)?)?)).await
 }

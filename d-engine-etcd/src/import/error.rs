@@ -37,6 +37,9 @@ pub enum ImportError {
     /// The snapshot cannot be read.
     #[error(transparent)]
     Snapshot(#[from] ReadError),
+    /// The import would expose keys that were protected.
+    #[error("etcd required a login for these keys, but access control is off in the target cluster")]
+    Unprotected,
     /// The target has keys within the prefix; this is the first.
     #[error("the target cluster already contains keys, such as {}", shown(.0))]
     NotEmpty(Bytes),

@@ -26,6 +26,8 @@ pub struct Options {
     pub prefix: Bytes,
     /// Accepts a target that has keys within the prefix, or some of the leases. Keys that etcd has too are replaced, others stay.
     pub overwrite: bool,
+    /// Accepts a target that has access control off, although the snapshot [is protected](Reader::is_protected).
+    pub access_off: bool,
 }
 
 /// An import that has been checked and has not yet changed anything.
@@ -40,8 +42,17 @@ impl Import {
     /// Checks that `target` can take the snapshot. Changes no key, lease or revision.
     ///
     /// # Errors
-    /// The target does not answer, has keys or the same leases already, or has a limit that a key or a value exceeds.
+    /// The target does not answer, would expose protected keys, has keys or the same leases already, or has a limit that a key or a
+    /// value exceeds.
     pub async fn check(snapshot: Reader, target: &KeyValue, options: &Options) -> Result<Self, ImportError> {
+        if snapshot.is_protected() && !options.access_off {
+            match target.access_list().await {
+                Ok(list) if !list.is_on => return Err(ImportError::Unprotected),
+                // Only an admin may list the users.
+                Ok(_) | Err(ClientError::Rejected { why: Reason::Access(_) }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
         if !options.overwrite {
             let present = target.range(Range::prefix(options.prefix.clone()).keys_only().limit(1)).await?;
             if let Some(record) = present.records.first() {

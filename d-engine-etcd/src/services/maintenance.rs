@@ -183,6 +183,9 @@ async fn write_snapshot(call: &Call) -> Result<(Contents, Scratch, u64)> {
         writer = on_disk(call, move || page.iter().try_for_each(|kv| writer.key(kv)).map(|()| writer)).await?;
     }
     leases.into_iter().for_each(|(id, seconds)| writer.lease(id, seconds));
+    if call.is_access_on() {
+        writer.protect();
+    }
     let file = on_disk(call, move || writer.finish_in_place(etcd_revision(revision))).await?;
     audited.finish(&Ok(()));
     Ok((file, scratch, revision))

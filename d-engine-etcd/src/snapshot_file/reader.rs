@@ -13,7 +13,10 @@ use prost::Message;
 use super::ReadError;
 use super::contents::HASH_LEN;
 use super::io_at::{chunks, read_at};
-use super::schema::{COMPACTION_KEYS, FIRST_REVISION, KEY_BUCKET, LEASE_BUCKET, Lease, META_BUCKET, Revision};
+use super::schema::{
+    AUTH_BUCKET, AUTH_ENABLED_KEY, COMPACTION_KEYS, FIRST_REVISION, KEY_BUCKET, LEASE_BUCKET, Lease, META_BUCKET,
+    Revision,
+};
 use super::tree_reader::TreeReader;
 use crate::proto::mvccpb::KeyValue;
 
@@ -29,6 +32,7 @@ pub struct Reader {
     leases: BTreeMap<i64, i64>,
     revision: i64,
     has_hash: bool,
+    is_protected: bool,
 }
 
 /// What is known of a key without reading its value.
@@ -73,7 +77,8 @@ impl Reader {
             leases.insert(id, ttl_seconds);
             Ok(())
         })?;
-        Ok(Self { file: Mutex::new(file), keys, leases, revision, has_hash })
+        let is_protected = is_auth_enabled(&database)?;
+        Ok(Self { file: Mutex::new(file), keys, leases, revision, has_hash, is_protected })
     }
 
     /// etcd's revision when the snapshot was taken.
@@ -84,6 +89,11 @@ impl Reader {
     /// Whether the file ends with a hash. Without one, damage within a key or a value goes unnoticed.
     pub fn has_hash(&self) -> bool {
         self.has_hash
+    }
+
+    /// Whether the store had access control on, which etcd calls authentication.
+    pub fn is_protected(&self) -> bool {
+        self.is_protected
     }
 
     /// The keys that exist at [`revision`](Reader::revision).
@@ -163,6 +173,16 @@ fn compacted(database: &TreeReader<'_>) -> Result<i64, ReadError> {
         Ok(())
     })?;
     Ok(revision)
+}
+
+/// A damaged value counts as enabled.
+fn is_auth_enabled(database: &TreeReader<'_>) -> Result<bool, ReadError> {
+    let mut is_enabled = false;
+    database.bucket(AUTH_BUCKET, &mut |element| {
+        is_enabled |= element.key == AUTH_ENABLED_KEY && element.value[..] != [0];
+        Ok(())
+    })?;
+    Ok(is_enabled)
 }
 
 fn decode_revision(bytes: &[u8], offset: u64) -> Result<Revision, ReadError> {

@@ -19,6 +19,9 @@ impl Reader {
     /// Returns an archive with the same keys, revisions, versions and leases, for [`d_engine::recovery::restore`]. Users and earlier
     /// revisions are not included. Each member can convert its own copy of the file.
     ///
+    /// If the snapshot [is protected](Reader::is_protected), the archive has access control on. Create the first admin with
+    /// [`d_engine::access::recover_admin`].
+    ///
     /// `name` is used in errors. `scratch` must be an empty file that is open for reading and writing; it receives the keys and values.
     ///
     /// # Errors
@@ -34,7 +37,7 @@ impl Reader {
         }
         let revision = machine_revision(self.revision()).unwrap_or(0);
         let records = self.keys().values().map(|entry| self.record(entry));
-        Archive::of_seed(name, Seed { revision, leases, leased, records }, scratch)
+        Archive::of_seed(name, Seed { revision, leases, leased, is_access_on: self.is_protected(), records }, scratch)
     }
 
     fn record(&self, entry: &KeyEntry) -> Result<KvRecord, Error> {

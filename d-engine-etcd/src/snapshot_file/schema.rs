@@ -7,9 +7,12 @@ pub(super) const KEY_BUCKET: &str = "key";
 /// Id, big-endian → [`Lease`].
 pub(super) const LEASE_BUCKET: &str = "lease";
 pub(super) const META_BUCKET: &str = "meta";
+pub(super) const AUTH_BUCKET: &str = "auth";
+/// The key of the auth bucket whose value is one byte: 1 if clients must log in, otherwise 0. It is absent at first.
+pub(super) const AUTH_ENABLED_KEY: &[u8] = b"authEnabled";
 /// etcd's restore opens some of these without creating them, so they must exist even if empty.
-pub(super) const OTHER_BUCKETS: [&str; 7] =
-    ["alarm", "auth", "authRoles", "authUsers", "cluster", "members", "members_removed"];
+pub(super) const OTHER_BUCKETS: [&str; 6] =
+    ["alarm", "authRoles", "authUsers", "cluster", "members", "members_removed"];
 /// The keys of the meta bucket that hold the [`Revision`] of a compaction, in ascending order.
 pub(super) const COMPACTION_KEYS: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCompactRev"];
 /// The revision of a store to which nothing was written.

@@ -8,7 +8,8 @@ use prost::Message as _;
 
 use super::contents::Contents;
 use super::schema::{
-    COMPACTION_KEYS, FIRST_REVISION, KEY_BUCKET, LEASE_BUCKET, Lease, META_BUCKET, OTHER_BUCKETS, Revision,
+    AUTH_BUCKET, AUTH_ENABLED_KEY, COMPACTION_KEYS, FIRST_REVISION, KEY_BUCKET, LEASE_BUCKET, Lease, META_BUCKET,
+    OTHER_BUCKETS, Revision,
 };
 use super::spool::Spool;
 use super::tree_writer::TreeWriter;
@@ -23,6 +24,7 @@ use crate::proto::mvccpb::KeyValue;
 pub struct Writer {
     spool: Spool,
     leases: BTreeMap<i64, i64>,
+    is_protected: bool,
 }
 
 impl Writer {
@@ -36,7 +38,7 @@ impl Writer {
             file.set_len(0)?;
         }
         file.rewind()?;
-        Ok(Self { spool: Spool::new(file), leases: BTreeMap::new() })
+        Ok(Self { spool: Spool::new(file), leases: BTreeMap::new(), is_protected: false })
     }
 
     /// Adds a key, with etcd's revisions. Keys may come in any order, each once.
@@ -58,6 +60,11 @@ impl Writer {
         self.leases.insert(id, ttl_seconds);
     }
 
+    /// Records that the store has access control on, so that a restore of the snapshot does too.
+    pub fn protect(&mut self) {
+        self.is_protected = true;
+    }
+
     /// Completes the snapshot as of `revision`. Returns the file, rewound and not synced.
     ///
     /// # Errors
@@ -68,7 +75,7 @@ impl Writer {
 
     /// Like [`finish`](Self::finish), but leaves the database behind the spool.
     pub(crate) fn finish_in_place(self, revision: i64) -> io::Result<Contents> {
-        let Self { spool, leases } = self;
+        let Self { spool, leases, is_protected } = self;
         let spool = spool.finish()?;
         if let Some(last) = spool.last_revision().filter(|last| *last > revision) {
             let why = format!("a snapshot at revision {revision} cannot contain a key from revision {last}");
@@ -89,6 +96,8 @@ impl Writer {
         // change was a deletion.
         let compactions = COMPACTION_KEYS.into_iter().filter(|_| revision > FIRST_REVISION);
         database.bucket(META_BUCKET, compactions.map(|key| Ok((key.to_vec(), Revision::encode(revision, 0)))))?;
+
+        database.bucket(AUTH_BUCKET, is_protected.then(|| Ok((AUTH_ENABLED_KEY.to_vec(), vec![1]))))?;
 
         for name in OTHER_BUCKETS {
             database.bucket(name, [])?;

@@ -8,7 +8,8 @@ use d_engine_core::command::check_key;
 use d_engine_core::snapshot::{SnapshotHeader, SnapshotWriter};
 use d_engine_core::{Error, KvRecord, LogId, Result};
 
-use crate::format::layout::{lease_key, leased_key, store_key};
+use crate::access::encode_switch;
+use crate::format::layout::{ACCESS_KEY, lease_key, leased_key, store_key};
 use crate::format::record::Record;
 use crate::format::record_buffer::RecordBuffer;
 use crate::leases::table::Lease;
@@ -23,6 +24,8 @@ pub struct Seed<I> {
     pub leases: BTreeMap<u64, u64>,
     /// The keys that have a lease, each after the lease's id.
     pub leased: BTreeSet<(u64, Bytes)>,
+    /// Whether access control is on. There are no users.
+    pub is_access_on: bool,
     /// All records, in key order.
     pub records: I,
 }
@@ -39,6 +42,9 @@ impl<I: Iterator<Item = Result<KvRecord>>> Seed<I> {
         }
         for (id, ttl_ms) in self.leases {
             writer.push(&lease_key(id), &Lease::new(ttl_ms, false, at.index).encode())?;
+        }
+        if self.is_access_on {
+            writer.push(ACCESS_KEY, &encode_switch(true))?;
         }
         let mut buffer = RecordBuffer::default();
         for record in self.records {

@@ -54,6 +54,9 @@ pub(crate) struct Etcd {
     /// overwritten, and all other keys are kept
     #[arg(long)]
     overwrite: bool,
+    /// Imports even if etcd had authentication enabled and the target cluster has access control off
+    #[arg(long)]
+    access_off: bool,
     /// Reads and validates the data without writing anything
     #[arg(long)]
     dry_run: bool,
@@ -93,10 +96,11 @@ struct EtcdctlArguments {
 }
 
 pub(super) async fn import(Store::Etcd(arguments): Store) -> Result<(), Failure> {
-    let Etcd { from, snapshot, prefix, overwrite, dry_run, spelling, client, etcdctl } = *arguments;
+    let Etcd { from, snapshot, prefix, overwrite, access_off, dry_run, spelling, client, etcdctl } = *arguments;
     let mut options = Options::default();
     options.prefix = prefix.map(|prefix| spelling.bytes(prefix)).transpose()?.unwrap_or_default();
     options.overwrite = overwrite;
+    options.access_off = access_off;
     let target = client.connect_with(ClientOptions::default())?;
     // Reading etcd may take minutes; a wrong address of the target should show before.
     target.range(Range::prefix(options.prefix.clone()).keys_only().limit(1)).await.or_check("d-engine status")?;
@@ -200,6 +204,9 @@ fn nothing_imported(error: &ImportError) -> Failure {
         ImportError::Unreachable(_) | ImportError::Inconsistent(_) => failure.next("etcdctl endpoint status"),
         ImportError::Refused(_) => failure.next("d-engine import etcd --user NAME …"),
         ImportError::Compacted(_) => failure.next("etcdctl snapshot save FILE"),
+        ImportError::Unprotected => {
+            Failure::new(format!("{error}; to accept that, pass --access-off")).next("d-engine access on")
+        }
         ImportError::NotEmpty(_) | ImportError::LeaseExists(_) => failure.next(OVERWRITE),
         ImportError::LeaseDiffers(id) => failure.next(format!("d-engine lease ttl {id}")),
         ImportError::Limit { why, .. } => match **why {

@@ -57,6 +57,24 @@ async fn a_backup_user_with_any_name_logs_in_and_saves_keys_that_it_cannot_read(
 }
 
 #[tokio::test]
+async fn a_snapshot_records_whether_access_control_is_on() {
+    let etcd = Etcd::start(1).await;
+    let admin = AccessToken::generate("admin").unwrap();
+    let mut client = maintenance_client::MaintenanceClient::new(etcd.channel.clone());
+    let mut is_protected = async |request| {
+        let mut parts = client.snapshot(request).await.unwrap().into_inner();
+        let mut file = tempfile::tempfile().unwrap();
+        while let Some(part) = parts.message().await.unwrap() {
+            std::io::Write::write_all(&mut file, &part.blob).unwrap();
+        }
+        d_engine_etcd::snapshot_file::Reader::open(file).unwrap().is_protected()
+    };
+    assert!(!is_protected(tonic::Request::new(SnapshotRequest {})).await);
+    etcd.node.access_on(&admin).await.unwrap();
+    assert!(is_protected(with_token(admin.reveal(), SnapshotRequest {})).await);
+}
+
+#[tokio::test]
 async fn a_snapshot_stream_fails_once_its_user_is_removed() {
     let etcd = Etcd::start(1).await;
     // More than flow control lets the server send ahead.

@@ -95,4 +95,5 @@ async fn a_user_logs_in_and_reads_a_prefix() {
     source.user = Some(("root".into(), "pw".into()));
     let snapshot = download(&source, "4".into(), |_, _| ()).await.unwrap();
     assert_eq!((snapshot.keys().len(), snapshot.leases().len()), (10, 1));
+    assert!(snapshot.is_protected());
 }
