@@ -44,6 +44,8 @@ pub enum FailureKind {
     Ahead,
     /// The node has stopped at data that only a newer version can apply. Its own data is intact, and it resumes after an upgrade.
     NeedsUpgrade,
+    /// The node requires the cluster's secret, and the client has none.
+    SecretRequired,
 }
 
 const NAMES: &[(FailureKind, &str)] = &[
@@ -62,6 +64,7 @@ const NAMES: &[(FailureKind, &str)] = &[
     (FailureKind::Duplicate, "duplicate"),
     (FailureKind::DirectoryReplaced, "directory_replaced"),
     (FailureKind::SecondCluster, "second_cluster"),
+    (FailureKind::SecretRequired, "secret_required"),
     (FailureKind::TlsRequired, "tls_required"),
     (FailureKind::TlsUnavailable, "tls_unavailable"),
     (FailureKind::ClientCertificateRequired, "client_certificate_required"),
@@ -69,7 +72,7 @@ const NAMES: &[(FailureKind, &str)] = &[
 ];
 
 /// Lower-case phrases that identify a kind in a message. The first match wins.
-const PHRASES: [(&str, FailureKind); 13] = [
+const PHRASES: [(&str, FailureKind); 14] = [
     ("differs from the majority", FailureKind::Diverged),
     (FailureKind::NO_SPACE_LEFT, FailureKind::DiskFull),
     ("quota exceeded", FailureKind::DiskFull),
@@ -80,6 +83,7 @@ const PHRASES: [(&str, FailureKind); 13] = [
     ("another data directory", FailureKind::NotAdmitted),
     ("formed without it", FailureKind::NotAdmitted),
     ("(--tls-cert and --tls-key)", FailureKind::ClientCertificateRequired),
+    ("requires the cluster's secret", FailureKind::SecretRequired),
     ("(--tls-ca)", FailureKind::TlsRequired),
     ("does not use tls", FailureKind::TlsUnavailable),
     ("certificate", FailureKind::CertificateRejected),
@@ -111,7 +115,11 @@ impl FailureKind {
     pub fn is_about_certificates(self) -> bool {
         matches!(
             self,
-            Self::TlsRequired | Self::TlsUnavailable | Self::ClientCertificateRequired | Self::CertificateRejected
+            Self::SecretRequired
+                | Self::TlsRequired
+                | Self::TlsUnavailable
+                | Self::ClientCertificateRequired
+                | Self::CertificateRejected
         )
     }
 }

@@ -45,7 +45,9 @@ pub use server::port;
 #[cfg(feature = "grpc")]
 pub use server::{Listeners, PeerIdentity, ServeError, serve};
 #[cfg(feature = "grpc")]
-pub use tls::{CertificateInUse, CertificateRole, ClientTls, NodeTls, TlsError, TlsFiles};
+pub use tls::{
+    CertificateInUse, CertificateRole, ClientCertificate, ClientTls, ClusterSecret, NodeTls, TlsError, TlsFiles,
+};
 
 /// Compiles the example of the README.
 #[cfg(doctest)]

@@ -108,6 +108,9 @@ pub(crate) struct Unlisted {
     pub(crate) authorizer: Option<d_engine_api::admission::Authorizer>,
     #[cfg(feature = "server")]
     pub(crate) network: Option<Network>,
+    /// The secret itself, which no key may hold, because keys are printed and serialised.
+    #[cfg(feature = "server")]
+    pub(crate) secret: Option<d_engine_net::ClusterSecret>,
 }
 
 impl PartialEq for Unlisted {
@@ -235,6 +238,28 @@ impl NodeConfig {
     #[must_use]
     pub fn leader_priority(mut self, priority: u8) -> Self {
         self.raft.leader_priority = priority;
+        self
+    }
+
+    /// Sets `tls.secret_file`, which secures the node with the secret that its cluster shares.
+    ///
+    /// The node then uses TLS, and serves only nodes and clients that have the secret or a certificate from it. The file contains 64
+    /// random hexadecimal digits, as `d-engine certs secret FILE` or `openssl rand -hex 32` writes them.
+    #[must_use]
+    pub fn secret_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.tls.secret_file = Some(path.into());
+        self
+    }
+
+    /// Like [`secret_file`](Self::secret_file), with the text that the file would contain. `tls.secret_file` takes precedence.
+    ///
+    /// The text is not serialised with the configuration.
+    #[cfg(feature = "server")]
+    #[must_use]
+    pub fn secret(mut self, text: impl Into<String>) -> Self {
+        self.unlisted.secret = Some(d_engine_net::ClusterSecret::text(text));
+        // A serialised copy then fails its check, instead of starting a node without TLS.
+        self.tls.mode.get_or_insert(TlsMode::Required);
         self
     }
 

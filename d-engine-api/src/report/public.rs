@@ -55,6 +55,7 @@ impl NodeStatus {
             | FailureKind::Duplicate
             | FailureKind::DirectoryReplaced
             | FailureKind::SecondCluster
+            | FailureKind::SecretRequired
             | FailureKind::TlsRequired
             | FailureKind::TlsUnavailable
             | FailureKind::ClientCertificateRequired

@@ -1,5 +1,6 @@
-//! `certs`: generates certificates for trying out TLS, or for a cluster without its own CA.
+//! `certs`: generates a cluster's secret, or certificates for a cluster without its own CA.
 
+mod secret;
 pub(crate) mod set;
 
 use std::net::{IpAddr, SocketAddr};
@@ -15,9 +16,11 @@ use set::CertificateSet;
 const PORT: u16 = 9081;
 const LOCAL: &str = "localhost";
 
-/// Generates TLS certificates
+/// Generates a cluster's secret, or TLS certificates
 #[derive(Debug, Subcommand)]
 pub(crate) enum Certs {
+    Secret(secret::Secret),
+    Client(secret::Client),
     Dev(Dev),
 }
 
@@ -60,7 +63,14 @@ fn host(text: &str) -> Result<String, String> {
 }
 
 pub(crate) fn certs(command: Certs) -> Result<(), Failure> {
-    let Certs::Dev(Dev { directory, mut hosts, also, renew }) = command;
+    match command {
+        Certs::Secret(arguments) => secret::secret(arguments),
+        Certs::Client(arguments) => secret::client(arguments),
+        Certs::Dev(arguments) => dev(arguments),
+    }
+}
+
+fn dev(Dev { directory, mut hosts, also, renew }: Dev) -> Result<(), Failure> {
     if hosts.is_empty() {
         hosts.push(LOCAL.to_owned());
     }

@@ -5,8 +5,8 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use d_engine_net::ClientTls;
 use d_engine_net::port::read_key;
+use d_engine_net::{ClientCertificate, ClientTls};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
     date_time_ymd,
@@ -59,6 +59,23 @@ impl CertificateSet {
         }
         set.certificate(CLIENT, CLIENT, Vec::new(), &[ExtendedKeyUsagePurpose::ClientAuth], &clients, &mut made)?;
         Ok((set, made))
+    }
+
+    /// Writes the three files that a client needs, in place of earlier ones.
+    ///
+    /// # Errors
+    /// A file cannot be written, or the directory has CAs of its own.
+    pub(super) fn of_client(directory: &Path, issued: &ClientCertificate) -> Result<Self, String> {
+        let set = Self { directory: directory.to_owned(), renew: true };
+        if set.path(NODES, "key").exists() {
+            return Err(format!("{} contains the files of `certs dev`; use another directory", directory.display()));
+        }
+        fs::create_dir_all(directory).map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
+        let (ca, certificate, key) = set.client_files();
+        replace(&ca, &issued.ca, false)?;
+        replace(&key, &issued.key, true)?;
+        replace(&certificate, &issued.certificate, false)?;
+        Ok(set)
     }
 
     fn path(&self, name: &str, extension: &str) -> PathBuf {
@@ -218,7 +235,7 @@ fn replace(path: &Path, text: &str, is_secret: bool) -> Result<(), String> {
 }
 
 /// Writes a new file; a secret one can be read by its owner alone.
-fn write(path: &Path, text: &str, is_secret: bool) -> Result<File, String> {
+pub(super) fn write(path: &Path, text: &str, is_secret: bool) -> Result<File, String> {
     let write = || -> io::Result<File> {
         let mut options: OpenOptions = File::options();
         options.write(true).create_new(true);

@@ -4,13 +4,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use d_engine_net::{AccessToken, Client, ClientOptions, ClientTls};
+use d_engine_net::{AccessToken, Client, ClientOptions, ClientTls, ClusterSecret};
 
 use super::failure::Failure;
 use super::input::{read_text, seconds};
 use super::output::Format;
 
 const ENDPOINTS: &str = "D_ENGINE_ENDPOINTS";
+pub(crate) const SECRET_FILE: &str = "D_ENGINE_SECRET_FILE";
 const TOKEN: &str = "D_ENGINE_TOKEN";
 /// What an admin does for a user who has none.
 const NEW_TOKEN: &str = "d-engine access token NAME";
@@ -36,7 +37,9 @@ pub(crate) struct ClientArguments {
     // No flag takes the token itself: every user of the machine sees the arguments of its processes.
     #[arg(long, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
-    /// CA certificates for verifying the nodes; enables TLS
+    #[command(flatten)]
+    pub(crate) secret: SecretArguments,
+    /// CA certificates for verifying the nodes; enables TLS, and takes precedence over a secret
     #[arg(long, env = "D_ENGINE_TLS_CA", value_name = "FILE")]
     pub(crate) tls_ca: Option<PathBuf>,
     /// Client certificate, if the nodes require one
@@ -51,6 +54,22 @@ pub(crate) struct ClientArguments {
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     pub(crate) output: Format,
+}
+
+/// Where the cluster's secret is.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct SecretArguments {
+    /// File that contains the cluster's secret; by default the secret is read from D_ENGINE_SECRET
+    // A variable that holds the secret by mistake must not appear in the help.
+    #[arg(long, env = SECRET_FILE, hide_env_values = true, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
+}
+
+impl SecretArguments {
+    pub(crate) fn get(&self) -> Option<ClusterSecret> {
+        let from_variable = || Some(ClusterSecret::text(std::env::var_os(ClusterSecret::VARIABLE)?.to_string_lossy()));
+        self.secret_file.as_ref().map(ClusterSecret::file).or_else(from_variable)
+    }
 }
 
 impl ClientArguments {
@@ -91,23 +110,25 @@ impl ClientArguments {
 
     fn connect_as_stranger(&self, options: ClientOptions) -> Result<Client, Failure> {
         let options = options.timeout(self.timeout());
-        let Some(ca) = &self.tls_ca else {
-            if self.tls_cert.is_some() {
+        let (mut tls, next) = match (&self.tls_ca, self.secret.get()) {
+            (Some(ca), _) => (ClientTls::new(ca), "d-engine status --endpoints HOST:PORT --tls-ca FILE"),
+            (None, Some(secret)) => (secret.into(), "d-engine status --endpoints HOST:PORT --secret-file FILE"),
+            (None, None) if self.tls_cert.is_some() => {
                 let why = "--tls-cert requires --tls-ca, the CA that signed the nodes' certificates";
                 return Err(Failure::usage(why).next("d-engine status --tls-ca FILE"));
             }
-            return Client::with_options(&self.endpoints, options).map_err(|error| {
-                Failure::usage(format!("--endpoints: {error}")).next("d-engine status --endpoints HOST:PORT")
-            });
+            (None, None) => {
+                return Client::with_options(&self.endpoints, options).map_err(|error| {
+                    Failure::usage(format!("--endpoints: {error}")).next("d-engine status --endpoints HOST:PORT")
+                });
+            }
         };
-        let mut tls = ClientTls::new(ca);
         if let (Some(certificate), Some(key)) = (&self.tls_cert, &self.tls_key) {
             tls = tls.certificate(certificate, key);
         }
         if let Some(crl) = &self.tls_crl {
             tls = tls.crl(crl);
         }
-        let next = "d-engine status --endpoints HOST:PORT --tls-ca FILE";
         tls.check().map_err(|error| Failure::usage(error).next(next))?;
         Client::with_tls(&self.endpoints, options, tls).map_err(|error| Failure::usage(error).next(next))
     }
@@ -138,6 +159,7 @@ impl ClientArguments {
         let is_named = command.contains(" --endpoints ");
         let endpoints = (!is_named && endpoints != without).then(|| format!(" --endpoints {endpoints}"));
         let tls = [
+            ("secret-file", &self.secret.secret_file),
             ("tls-ca", &self.tls_ca),
             ("tls-cert", &self.tls_cert),
             ("tls-key", &self.tls_key),
@@ -171,6 +193,7 @@ mod tests {
             endpoints: vec!["h:1".to_owned()],
             timeout: None,
             token_file: None,
+            secret: SecretArguments::default(),
             tls_ca: None,
             tls_cert: None,
             tls_key: None,

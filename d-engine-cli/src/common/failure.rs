@@ -137,7 +137,9 @@ impl Failure {
         if !kinds.iter().all(|kind| kind.is_about_certificates()) {
             return None;
         }
-        let next = if kinds.contains(&FailureKind::TlsRequired) {
+        let next = if kinds.contains(&FailureKind::SecretRequired) {
+            "d-engine status --secret-file FILE"
+        } else if kinds.contains(&FailureKind::TlsRequired) {
             "d-engine status --tls-ca FILE"
         } else if kinds.contains(&FailureKind::ClientCertificateRequired) {
             "d-engine status --tls-cert FILE --tls-key FILE"

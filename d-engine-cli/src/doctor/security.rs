@@ -87,6 +87,9 @@ pub(super) fn configured_certificates(config: &NodeConfig) -> Vec<Finding> {
     let judge = |mut port: ListenerStatus| {
         let notices = match config.read_certificates(&mut port) {
             Ok(notices) => notices,
+            Err(error) if config.has_secret() => {
+                return vec![Finding::problem(CERTIFICATES, error.to_string()).expected("the cluster's secret")];
+            }
             Err(error) => return vec![unusable(&error.to_string(), &config.advertised())],
         };
         let Some(first) = port.first_to_expire() else { return Vec::new() };

@@ -31,6 +31,7 @@ use d_engine::cluster::StartError;
 use d_engine::config::{Engine, Origin};
 use d_engine::{Error, NodeConfig, RepairNotice, StartupError};
 
+use crate::common::client::SECRET_FILE;
 use crate::common::engine::{available, engine, is_volatile};
 use crate::common::failure::{Failure, OrFail as _};
 use crate::common::owner::{Owner, other_owner};
@@ -47,7 +48,7 @@ pub(crate) const DEFAULT_LISTEN: &str = "127.0.0.1:9081";
 const SHUTDOWN_WITHOUT_PARENT: Duration = Duration::from_millis(if cfg!(windows) { 30_000 } else { 400 });
 /// What to try when the cause of a failure is outside of this program.
 const RETRY: &str = "d-engine serve again after you have fixed the error above";
-const NEW_CERTIFICATES: &str = "d-engine certs dev DIR HOST  # generates a matching set of certificates";
+const NEW_CERTIFICATES: &str = "d-engine certs --help  # generates a secret, or a matching set of certificates";
 
 /// Flags that set a key of the configuration, which also says what they mean.
 pub(crate) const FLAGS: &[(&str, &str)] = &[
@@ -58,6 +59,7 @@ pub(crate) const FLAGS: &[(&str, &str)] = &[
     ("seeds", "cluster.seeds"),
     ("peers", "cluster.peers"),
     ("join", "cluster.join"),
+    ("secret-file", "tls.secret_file"),
     ("tls-cert", "tls.cert"),
     ("tls-key", "tls.key"),
     ("tls-ca", "tls.ca"),
@@ -100,6 +102,8 @@ pub(crate) struct Serve {
     peers: Option<String>,
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "peers", help = about("join"))]
     join: Option<String>,
+    #[arg(long, env = SECRET_FILE, hide_env_values = true, value_name = "FILE", help = about("secret-file"))]
+    secret_file: Option<PathBuf>,
     #[arg(long, value_name = "FILE", help = about("tls-cert"))]
     tls_cert: Option<PathBuf>,
     #[arg(long, value_name = "FILE", help = about("tls-key"))]
@@ -300,6 +304,7 @@ impl Serve {
         flags.extend(text("cluster.seeds", self.seeds.as_ref().map(|seeds| seeds.trim_matches([',', ' ']).to_owned())));
         flags.extend(text("cluster.peers", self.peers.clone()));
         flags.extend(text("cluster.join", self.join.clone()));
+        flags.extend(text("tls.secret_file", path_text(&self.secret_file)));
         flags.extend(text("tls.cert", path_text(&self.tls_cert)));
         flags.extend(text("tls.key", path_text(&self.tls_key)));
         flags.extend(text("tls.ca", path_text(&self.tls_ca)));

@@ -31,6 +31,7 @@ mod owner;
 mod proxies;
 mod reopening;
 mod retries;
+mod secret;
 mod sides;
 mod stack;
 mod streams;

@@ -86,14 +86,18 @@ impl EtcdPort {
 
     /// Serves `node` on the present tokio runtime. Once the cluster has a leader, history is turned on if it is off.
     ///
+    /// Without a certificate of its own, the port has the TLS settings of the node's main port.
+    ///
     /// The port is closed while the node has failed, was removed or has not joined its cluster. The port for metrics stays open.
     ///
     /// # Errors
     /// The node has stopped or does not use the key-value state machine, or the port's clients could impersonate nodes.
-    pub fn serve(self, node: &Node) -> Result<EtcdServer, ServeError> {
+    pub fn serve(mut self, node: &Node) -> Result<EtcdServer, ServeError> {
         node.service().check_key_value()?;
-        if let (Some(main), Some(own)) = (node.tls(), &self.tls) {
-            main.keep_apart(own)?;
+        match (node.tls(), &self.tls) {
+            (Some(main), Some(own)) => main.keep_apart(own)?,
+            (Some(main), None) => self.tls = Some(main.clone()),
+            (None, _) => {}
         }
         let urls = self.settings.advertise.clone().unwrap_or_else(|| self.url(node));
         let (keep_alives, renewer) = KeepAlives::new();

@@ -24,6 +24,8 @@ pub use usage::Usage;
 pub fn serve(program: &Path, id: u64, data: &Path, listen: &str) -> Command {
     let mut command = Command::new(program);
     command.args(["serve", "--data"]).arg(data).args(["--id", &id.to_string(), "--listen", listen]);
+    // The secret in the user's shell belongs to another cluster.
+    command.env_remove("D_ENGINE_SECRET").env_remove("D_ENGINE_SECRET_FILE");
     command
 }
 

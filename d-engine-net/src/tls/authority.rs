@@ -19,6 +19,8 @@ pub(super) struct Authorities {
     pub(super) subjects: Vec<DistinguishedName>,
     /// Whether the file also contains a revocation list.
     pub(super) has_revocation_list: bool,
+    /// Whether the CAs were derived from the secret that `path` names.
+    pub(super) is_from_secret: bool,
 }
 
 impl Authorities {
@@ -33,7 +35,14 @@ impl Authorities {
         }
         let has_revocation_list = !file.revocation_lists()?.is_empty();
         let subjects = anchors.subjects();
-        let this = Self { path: file.path.to_owned(), certificates, anchors, subjects, has_revocation_list };
+        let this = Self {
+            path: file.path.to_owned(),
+            certificates,
+            anchors,
+            subjects,
+            has_revocation_list,
+            is_from_secret: false,
+        };
         let mut unusable = this.unusable();
         if unusable.len() == this.certificates.len() { Err(unusable.swap_remove(0)) } else { Ok(this) }
     }

@@ -9,26 +9,50 @@ use super::authority::Authorities;
 use super::files::Contents;
 use super::identity::Identity;
 use super::revocation::Revocations;
+use super::secret::{ClusterSecret, NODE_NAME};
 use super::trust::Trust;
 use super::{CLIENT_FRAMES, Dialler, NodeTls, Purpose, Stream, TlsError, now};
 use crate::network::Network;
 use crate::sync::lock;
 
-/// The TLS settings of a client: the CAs that it trusts and an optional client certificate.
+/// The TLS settings of a client: the cluster's secret, or the CAs that it trusts and an optional client certificate.
 ///
 /// Files can be in PEM or DER format. If they change, they are reloaded for the next new connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientTls {
-    ca: PathBuf,
+    root: Root,
     certificate: Option<(PathBuf, PathBuf)>,
     crl: Option<PathBuf>,
     server_name: Option<String>,
 }
 
+/// What a client verifies the nodes with.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Root {
+    Ca(PathBuf),
+    Secret(ClusterSecret),
+}
+
+impl From<ClusterSecret> for ClientTls {
+    fn from(secret: ClusterSecret) -> Self {
+        Self { root: Root::Secret(secret), certificate: None, crl: None, server_name: Some(NODE_NAME.to_owned()) }
+    }
+}
+
 impl ClientTls {
+    /// Creates settings for a cluster that is secured by the secret in this file.
+    pub fn secret_file(path: impl Into<PathBuf>) -> Self {
+        ClusterSecret::file(path).into()
+    }
+
+    /// Like [`secret_file`](Self::secret_file), with the text that the file would contain.
+    pub fn secret(text: impl Into<String>) -> Self {
+        ClusterSecret::text(text).into()
+    }
+
     /// Creates settings that trust node certificates signed by a CA in the file `ca`.
     pub fn new(ca: impl Into<PathBuf>) -> Self {
-        Self { ca: ca.into(), certificate: None, crl: None, server_name: None }
+        Self { root: Root::Ca(ca.into()), certificate: None, crl: None, server_name: None }
     }
 
     /// Sets the client certificate and its private key, for nodes that require one.
@@ -63,7 +87,11 @@ impl ClientTls {
 
     fn paths(&self) -> impl Iterator<Item = &Path> {
         let own = self.certificate.iter().flat_map(|(certificate, key)| [certificate.as_path(), key.as_path()]);
-        std::iter::once(self.ca.as_path()).chain(own).chain(self.crl.as_deref())
+        let root = match &self.root {
+            Root::Ca(path) => Some(path.as_path()),
+            Root::Secret(secret) => secret.path(),
+        };
+        root.into_iter().chain(own).chain(self.crl.as_deref())
     }
 }
 
@@ -93,8 +121,15 @@ struct Loaded {
 
 impl Credentials {
     fn load(files: &ClientTls, contents: Contents) -> Result<Loaded, String> {
-        let authorities = Authorities::read(&contents.file(&files.ca))?;
-        let (mut identity, mut selected_until, now) = (None, u64::MAX, now());
+        let (authorities, mut identity) = match &files.root {
+            Root::Ca(path) => (Authorities::read(&contents.file(path))?, None),
+            Root::Secret(secret) => {
+                let keys = secret.keys(&contents)?;
+                (keys.node_authorities()?, Some(keys.client_identity()?.certified))
+            }
+        };
+        let mut selected_until = u64::MAX;
+        let now = now();
         if let Some((certificate, key)) = &files.certificate {
             let own = Identity::read(&contents.file(certificate), &contents.file(key), &authorities.certificates, now)?;
             own.check_for_client(certificate, now)?;

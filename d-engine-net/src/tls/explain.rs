@@ -44,6 +44,12 @@ pub(super) fn refused(
         Cause::CertExpired { .. } | Cause::CertNotValidYet { .. } => {
             (CertificateError::Expired, in_chain(validity(&leaf, now), &|ca| validity(ca, now)))
         }
+        Cause::UnknownIssuer if authorities.is_from_secret => {
+            let why = format!(
+                "{who} was signed by \"{issuer}\", which does not come from {about}; give both sides the same secret"
+            );
+            (CertificateError::UnknownIssuer, Some(why))
+        }
         Cause::UnknownIssuer => {
             let why = format!(
                 "{who} was signed by \"{issuer}\", which is not a CA in {about}; use a certificate signed by a \
@@ -130,8 +136,8 @@ pub(super) fn list(names: &[String]) -> String {
 
 /// Why a handshake that this side began has failed.
 pub(super) fn dialling(error: &io::Error) -> String {
-    const PLAIN: &str =
-        "the server does not use TLS; connect without TLS, or start that node with a certificate (--tls-cert)";
+    const PLAIN: &str = "the server does not use TLS; connect without TLS, or start that node with a certificate (--tls-cert) \
+         or the secret (--secret-file)";
     match tls_error(error) {
         Some(Error::InvalidMessage(_) | Error::AlertReceived(AlertDescription::ProtocolVersion)) => PLAIN.to_owned(),
         Some(error) => of_connection(error),
@@ -190,7 +196,7 @@ fn reason(alert: AlertDescription) -> String {
         }
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
             "the local certificate is not signed by a CA that the remote side trusts; see the remote node's log for \
-             the expected CA"
+             the expected CA. With a shared secret, give both sides the same secret"
                 .to_owned()
         }
         AlertDescription::BadCertificate | AlertDescription::CertificateUnknown => {

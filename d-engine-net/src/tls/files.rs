@@ -40,6 +40,10 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
                 .to_owned(),
         );
     }
+    let is_secret = name.trim().len() >= 64 && name.chars().all(|it| it.is_ascii_hexdigit() || it.is_whitespace());
+    if is_secret && !path.exists() {
+        return Err("a TLS setting contains a secret instead of a file name; specify the path of its file".to_owned());
+    }
     let read = || {
         let len = std::fs::metadata(path)?.len();
         if len > FILE_LEN_MAX {

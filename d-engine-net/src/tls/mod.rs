@@ -2,7 +2,8 @@
 //!
 //! The first message of a connection states its purpose (ALPN): a peer's frames, a node's calls, or a client's calls.
 //! The first two require a node certificate at both ends. A client needs a client certificate if the port has a client
-//! CA. `trust.rs` decides which of the two a certificate is.
+//! CA. `trust.rs` decides which of the two a certificate is. The certificates come from files, or from a shared secret
+//! (`secret.rs`).
 //!
 //! The rustls provider is passed explicitly, because the application may have installed a different default.
 
@@ -17,6 +18,7 @@ mod node;
 mod pem;
 mod read;
 mod revocation;
+mod secret;
 mod setup;
 mod signed;
 mod socket;
@@ -46,6 +48,7 @@ pub use in_use::{CertificateInUse, CertificateRole};
 pub use node::NodeTls;
 pub(crate) use node::{Secured, Unsecured};
 pub use read::{read_certificates, read_identity, read_key, read_server_verifier};
+pub use secret::{ClientCertificate, ClusterSecret};
 pub use setup::TlsFiles;
 pub(crate) use socket::{TlsReader, TlsSocket};
 pub(crate) use stream::Stream;

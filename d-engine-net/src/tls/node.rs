@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
 use super::certificate::{Certificate, date};
+use super::secret::{ClusterSecret, NODE_NAME};
 use super::setup::{PortFiles, Setup};
 use super::{
     CALLS_BUFFER_LEN, CertificateInUse, DAY_S, Dialler, Encrypted, HANDSHAKE_TIMEOUT, PEER_BUFFER_LEN, Purpose,
@@ -88,6 +89,15 @@ impl NodeTls {
     /// The first file that cannot be used, and why.
     pub fn load(files: TlsFiles, required: bool) -> Result<Self, TlsError> {
         Self::of(&files.into(), required)
+    }
+
+    /// Like [`load`](NodeTls::load), with certificates that are issued from a secret. Clients need the secret, or a
+    /// certificate from it; in that case they verify the host that they dial, which must be one of `hosts` or local.
+    ///
+    /// # Errors
+    /// The secret cannot be read, or is malformed.
+    pub fn from_secret(secret: ClusterSecret, hosts: &[String], required: bool) -> Result<Self, TlsError> {
+        Self::of(&PortFiles::of_secret(secret, hosts.to_vec()), required)
     }
 
     /// Reads the files of a port that no other node uses. With `client_ca`, clients need a certificate.
@@ -188,6 +198,10 @@ impl NodeTls {
         self.setup().clients.is_some()
     }
 
+    pub(crate) fn has_secret(&self) -> bool {
+        self.setup().files.secret.is_some()
+    }
+
     pub(crate) fn is_required(&self) -> bool {
         self.shared.is_required
     }
@@ -201,7 +215,8 @@ impl NodeTls {
         let trust = setup
             .trust(Purpose::Peer)
             .ok_or("these certificates are for a client port and cannot be used between nodes")?;
-        Ok(Dialler { trust, identity: Some(Arc::clone(&setup.identity.certified)), server_name: None })
+        let server_name = setup.files.secret.is_some().then(|| NODE_NAME.to_owned());
+        Ok(Dialler { trust, identity: Some(Arc::clone(&setup.identity.certified)), server_name })
     }
 
     /// Secures a connection for frames to the peer at `address`.
@@ -298,7 +313,7 @@ impl NodeTls {
         connections.push(Arc::downgrade(verdict));
         drop(connections);
         // The lists may have been replaced during the handshake.
-        verdict.review(&self.setup().revocations);
+        verdict.review(&self.setup());
     }
 
     /// Reloads changed files and logs the notices once a day. Never completes.
@@ -363,13 +378,13 @@ impl NodeTls {
 
     /// Uses `setup` for new connections, and closes the open connections whose certificates it revokes.
     fn install(&self, setup: Setup) {
-        let revocations = Arc::clone(&setup.revocations);
         if let Some(why) = setup.own_revocation() {
             tracing::warn!("{why}");
         }
-        *lock(&self.shared.setup) = Arc::new(setup);
+        let setup = Arc::new(setup);
+        *lock(&self.shared.setup) = Arc::clone(&setup);
         let open: Vec<_> = lock(&self.shared.connections).iter().filter_map(Weak::upgrade).collect();
-        for why in open.iter().filter(|open| open.is_revocable()).filter_map(|open| open.review(&revocations)) {
+        for why in open.iter().filter(|open| open.is_revocable()).filter_map(|open| open.review(&setup)) {
             self.log_once(format!("closing connections: {why}"));
         }
     }

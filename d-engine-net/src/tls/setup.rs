@@ -1,6 +1,6 @@
 //! Loads and checks the TLS files of one port.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use super::certificate::{Certificate, matches_host};
 use super::files::Contents;
 use super::identity::Identity;
 use super::revocation::Revocations;
+use super::secret::ClusterSecret;
 use super::trust::{Expected, Trust};
 use super::{Purpose, explain, unsupported};
 
@@ -48,6 +49,10 @@ impl TlsFiles {
 pub(super) struct PortFiles {
     /// Whether nodes connect to this port. If not, `ca` serves only to tell nodes from clients.
     pub(super) is_for_nodes: bool,
+    /// Takes the place of the port's certificate, its key and both CAs. `cert` is then only its name in messages.
+    pub(super) secret: Option<ClusterSecret>,
+    /// The hosts that a certificate from the secret lists.
+    pub(super) hosts: Vec<String>,
     pub(super) cert: PathBuf,
     pub(super) key: PathBuf,
     pub(super) ca: Option<PathBuf>,
@@ -59,14 +64,32 @@ pub(super) struct PortFiles {
 
 impl From<TlsFiles> for PortFiles {
     fn from(TlsFiles { cert, key, ca, client_ca, other_client_cas, crl, node_names }: TlsFiles) -> Self {
-        Self { is_for_nodes: true, cert, key, ca: Some(ca), client_ca, other_client_cas, crl, node_names }
+        Self {
+            is_for_nodes: true,
+            cert,
+            key,
+            ca: Some(ca),
+            client_ca,
+            other_client_cas,
+            crl,
+            node_names,
+            ..Self::default()
+        }
     }
 }
 
 impl PortFiles {
+    pub(super) fn of_secret(secret: ClusterSecret, hosts: Vec<String>) -> Self {
+        Self { is_for_nodes: true, cert: secret.name().to_owned(), secret: Some(secret), hosts, ..Self::default() }
+    }
+
     pub(super) fn read(&self) -> Result<Contents, String> {
+        let own: Vec<&Path> = match &self.secret {
+            Some(secret) => secret.path().into_iter().collect(),
+            None => vec![&self.cert, &self.key],
+        };
         let optional = self.ca.iter().chain(&self.client_ca).chain(&self.other_client_cas).chain(&self.crl);
-        Contents::read([&self.cert, &self.key].into_iter().chain(optional).map(PathBuf::as_path))
+        Contents::read(own.into_iter().chain(optional.map(PathBuf::as_path)))
     }
 }
 
@@ -88,12 +111,20 @@ pub(super) struct Setup {
 impl Setup {
     pub(super) fn load(files: &PortFiles, contents: Contents, now: u64) -> Result<Self, String> {
         let authorities = |path: &PathBuf| Authorities::read(&contents.file(path)).map(Arc::new);
-        let nodes = files.ca.as_ref().map(authorities).transpose()?;
-        let clients = files.client_ca.as_ref().map(authorities).transpose()?;
+        let (nodes, clients, identity) = if let Some(secret) = &files.secret {
+            let keys = secret.keys(&contents)?;
+            let nodes = Arc::new(keys.node_authorities()?);
+            let clients = Arc::new(keys.client_authorities()?);
+            (Some(nodes), Some(clients), keys.node_identity(&files.hosts)?)
+        } else {
+            let nodes = files.ca.as_ref().map(authorities).transpose()?;
+            let clients = files.client_ca.as_ref().map(authorities).transpose()?;
+            let trusted = nodes.as_ref().filter(|_| files.is_for_nodes).map_or(&[][..], |nodes| &nodes.certificates);
+            let identity = Identity::read(&contents.file(&files.cert), &contents.file(&files.key), trusted, now)?;
+            (nodes, clients, identity)
+        };
         let others = files.other_client_cas.iter().map(authorities);
         let all_clients = clients.clone().map(Ok).into_iter().chain(others).collect::<Result<_, _>>()?;
-        let trusted = nodes.as_ref().filter(|_| files.is_for_nodes).map_or(&[][..], |nodes| &nodes.certificates);
-        let identity = Identity::read(&contents.file(&files.cert), &contents.file(&files.key), trusted, now)?;
         let (files, own_path, revocations) = (files.clone(), Vec::new(), Arc::default());
         let mut setup = Self { files, contents, identity, own_path, nodes, clients, all_clients, revocations };
         setup.check_apart()?;
@@ -171,7 +202,8 @@ impl Setup {
     /// Why other nodes and clients will refuse the certificate when they dial `host`.
     pub(super) fn objection_at(&self, host: &str) -> Option<String> {
         let (whose, names) = (self.whose(), self.identity.leaf.hosts());
-        if names.iter().any(|name| matches_host(name, host) && !unsupported::is_bad_wildcard(name)) {
+        let is_listed = names.iter().any(|name| matches_host(name, host) && !unsupported::is_bad_wildcard(name));
+        if is_listed || self.files.secret.is_some() {
             return None;
         }
         let refusal = format!("this node advertises {host}. Other nodes and clients will refuse to connect");
@@ -189,6 +221,18 @@ impl Setup {
     pub(super) fn own_revocation(&self) -> Option<String> {
         let revoked = self.revocations.revoked(&self.own_path)?;
         Some(explain::revoked(&self.whose(), &self.identity.leaf, revoked, &self.revocations.path))
+    }
+
+    /// Explains why the remote certificate of an open connection, with this verified path, is no longer accepted.
+    pub(super) fn revocation_of(&self, path: &[Certificate]) -> Option<String> {
+        let whose = "the remote certificate";
+        if let Some(secret) = &self.files.secret {
+            let anchor = path.last()?;
+            let is_accepted = self.nodes.iter().chain(&self.clients).any(|known| known.has_key(&anchor.key));
+            return (!is_accepted)
+                .then(|| format!("{whose} is from a secret that is no longer in {}", secret.name().display()));
+        }
+        Some(explain::revoked(whose, &path[0], self.revocations.revoked(path)?, &self.revocations.path))
     }
 
     /// The rules for the other end's certificate, or `None` if the port verifies none for this purpose.

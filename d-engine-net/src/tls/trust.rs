@@ -50,6 +50,12 @@ impl Trust {
         Self { authorities, revocations, excluded: Vec::new(), expected: Expected::Server }
     }
 
+    /// Whether an accepted certificate can lose its validity while its connection is open: through a revocation list, or
+    /// through the removal of a secret.
+    pub(super) fn can_be_withdrawn(&self) -> bool {
+        !self.revocations.is_empty() || self.authorities.is_from_secret
+    }
+
     /// Verifies a chain, and returns the path from the leaf to the trusted CA. Messages begin with `whose`.
     pub(super) fn verify(
         &self,

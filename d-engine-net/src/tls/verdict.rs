@@ -10,13 +10,12 @@ use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 
 use super::certificate::Certificate;
-use super::explain;
-use super::revocation::Revocations;
+use super::setup::Setup;
 
 /// Shared by a connection's verifier, its socket and the task that reloads revocation lists.
 #[derive(Debug, Default)]
 pub(super) struct Verdict {
-    /// The verified path, if the port has revocation lists.
+    /// The verified path, if the port has revocation lists or a secret.
     path: OnceLock<Vec<Certificate>>,
     /// Why TLS ended the connection, during the handshake or later. The errors of rustls omit the details.
     refusal: OnceLock<String>,
@@ -42,9 +41,8 @@ impl Verdict {
     }
 
     /// Makes the connection fail if its certificate is revoked, and returns the reason.
-    pub(super) fn review(&self, revocations: &Revocations) -> Option<String> {
-        let path = self.path.get()?;
-        let why = explain::revoked("the remote certificate", &path[0], revocations.revoked(path)?, &revocations.path);
+    pub(super) fn review(&self, setup: &Setup) -> Option<String> {
+        let why = setup.revocation_of(self.path.get()?)?;
         self.refuse(why.clone());
         Some(why)
     }

@@ -31,8 +31,7 @@ impl Verifier {
         now: UnixTime,
     ) -> Result<(), Error> {
         match (self.trust.verify(&self.whose, leaf, others, dialled, now), &self.verdict) {
-            // Only revocation lists need the path again.
-            (Ok(path), Some(verdict)) if !self.trust.revocations.is_empty() => verdict.accept(path),
+            (Ok(path), Some(verdict)) if self.trust.can_be_withdrawn() => verdict.accept(path),
             (Ok(_), _) => {}
             (Err(Refused { why, error }), Some(verdict)) => {
                 verdict.refuse(why);

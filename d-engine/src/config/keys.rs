@@ -320,10 +320,15 @@ sections! {
 
     /// TLS for peer and client connections. Files are PEM or DER, and can be replaced while the node is running.
     tls: TlsSection {
-        /// Whether connections use TLS; defaults to required if a certificate is set, and to off otherwise.
+        /// Whether connections use TLS; defaults to required if a secret or a certificate is set, and to off otherwise.
         ///
         /// Use `optional` while you turn TLS on or off in a running cluster with a rolling restart.
         mode: Option<TlsMode> = None, PLAIN.like("required").with(&["tls.cert"]);
+        /// File with the secret that the cluster's nodes and clients share.
+        ///
+        /// The node issues its own certificate from the secret, so no other key of this section but `mode` can be set. `d-engine certs
+        /// secret` generates the file. If this key is unset, the environment variable `D_ENGINE_SECRET` can hold the secret itself.
+        secret_file: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/cluster.secret");
         /// The node's certificate, followed by any intermediate certificates.
         cert: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/node1.pem");
         /// The private key of the node's certificate.
@@ -363,7 +368,7 @@ sections! {
         advertise: Option<String> = None, PLAIN.like("https://node1.example:2379").with(&["etcd.listen"]);
         /// Path to the TLS certificate for the etcd port; if set, the port accepts only TLS connections.
         ///
-        /// The `tls` section does not apply to this port.
+        /// If unset, the `tls` section applies to this port too.
         cert_file: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/node1.pem").with(&["etcd.key_file"]);
         /// Path to the private key for `etcd.cert_file`.
         key_file: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/node1.key").with(&["etcd.cert_file"]);

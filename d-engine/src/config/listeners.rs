@@ -9,16 +9,19 @@ use super::{NodeConfig, TlsMode};
 impl NodeConfig {
     /// Lists the ports, without reading their certificates.
     pub fn listeners(&self) -> Vec<ListenerStatus> {
-        let (tls, etcd) = (&self.tls, &self.etcd);
+        let etcd = &self.etcd;
+        // Whether a port requires TLS, and whether it has a client CA.
+        let of_node = (self.tls.effective_mode() == TlsMode::Required, self.has_client_ca());
+        let of_etcd = if etcd.cert_file.is_some() { (true, etcd.trusted_ca_file.is_some()) } else { of_node };
         let ports = [
-            (ListenerStatus::NODE, &self.node.listen, tls.effective_mode() == TlsMode::Required, &tls.client_ca),
-            (ListenerStatus::HTTP, &self.http.listen, false, &None),
-            (ListenerStatus::ETCD, &etcd.listen, etcd.cert_file.is_some(), &etcd.trusted_ca_file),
-            (ListenerStatus::METRICS, &etcd.metrics_listen, false, &None),
+            (ListenerStatus::NODE, &self.node.listen, of_node),
+            (ListenerStatus::HTTP, &self.http.listen, (false, false)),
+            (ListenerStatus::ETCD, &etcd.listen, of_etcd),
+            (ListenerStatus::METRICS, &etcd.metrics_listen, (false, false)),
         ];
-        let listeners = ports.into_iter().filter_map(|(name, address, tls_required, client_ca)| {
+        let listeners = ports.into_iter().filter_map(|(name, address, (tls_required, has_client_ca))| {
             let mut port = ListenerStatus::new(name, address.as_ref()?);
-            (port.tls_required, port.client_certificates) = (tls_required, tls_required && client_ca.is_some());
+            (port.tls_required, port.client_certificates) = (tls_required, tls_required && has_client_ca);
             Some(port)
         });
         listeners.collect()
@@ -31,8 +34,8 @@ impl NodeConfig {
     /// A file cannot be used.
     pub fn read_certificates(&self, port: &mut ListenerStatus) -> Result<Vec<String>, TlsError> {
         let tls = match &*port.name {
-            ListenerStatus::NODE => self.load_tls()?,
-            ListenerStatus::ETCD => self.etcd.load_tls()?,
+            ListenerStatus::ETCD if self.etcd.cert_file.is_some() => self.etcd.load_tls()?,
+            ListenerStatus::NODE | ListenerStatus::ETCD => self.load_tls()?,
             _ => None,
         };
         let Some(tls) = tls else { return Ok(Vec::new()) };

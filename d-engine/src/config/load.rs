@@ -22,7 +22,7 @@ const ENVIRONMENT_PREFIX: &str = "D_ENGINE__";
 /// Each problem quotes its line, which may hold a long list.
 const PROBLEMS_PER_KEY_MAX: usize = 20;
 /// The keys that tie a node to its cluster. Templates turn an unset variable into an empty one, which must not erase them.
-const IDENTIFYING: [&str; 8] = [
+const IDENTIFYING: [&str; 9] = [
     "cluster.id",
     "cluster.join",
     "cluster.peers",
@@ -31,6 +31,7 @@ const IDENTIFYING: [&str; 8] = [
     "node.data_dir",
     "node.identity_file",
     "node.listen",
+    "tls.secret_file",
 ];
 
 /// A setting with its effective value and the source of that value.
@@ -65,7 +66,8 @@ impl NodeConfig {
     /// Loads a configuration from a file, environment variables and overrides.
     ///
     /// Later sources take precedence: first the file at `path`, then the `D_ENGINE__SECTION__KEY` variables in `environment`, then
-    /// `overrides`, which are `(section.key, value)` pairs. Other environment variables are ignored.
+    /// `overrides`, which are `(section.key, value)` pairs. `D_ENGINE_SECRET` holds the cluster's secret. Other environment
+    /// variables are ignored.
     ///
     /// # Errors
     /// Returns all problems at once: unknown keys, values of the wrong type and conflicting settings. If the file is unreadable
@@ -143,16 +145,24 @@ impl Loader {
                 Err(error) => loader.reject_file(format!("cannot read {name}: {error}")),
             }
         }
+        let mut secret = None;
         for (variable, value) in environment {
             if let Some(name) = variable.strip_prefix(ENVIRONMENT_PREFIX) {
                 let key = name.to_ascii_lowercase().replacen("__", ".", 1);
                 loader.set(&key, &Value::Text(value), Place::Environment { variable });
+            } else if variable == "D_ENGINE_SECRET" {
+                secret = Some(value);
             }
         }
         for (key, value) in overrides {
             loader.set(&key, &Value::Text(value), Place::Override);
         }
-        loader
+        // Last, so that no layer can reset `tls.mode`. A build without a server has no port to secure.
+        match secret {
+            #[cfg(feature = "server")]
+            Some(secret) => Self { config: loader.config.secret(secret), ..loader },
+            _ => loader,
+        }
     }
 
     fn read_text(&mut self, path: &str, bytes: &[u8]) {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 #[cfg(feature = "server")]
-use d_engine_net::{NodeTls, TlsError, TlsFiles};
+use d_engine_net::{ClusterSecret, ListenerStatus, NodeTls, TlsError, TlsFiles};
 use serde::{Deserialize, Serialize};
 
 use super::TlsSection;
@@ -41,13 +41,17 @@ impl FromStr for TlsMode {
 }
 
 impl TlsSection {
-    /// Returns `tls.mode` if it is set. Otherwise the mode is `Required` if `tls.cert` is set, and `Off` if not.
+    /// Returns `tls.mode` if it is set. Otherwise the mode is `Required` if `tls.secret_file` or `tls.cert` is set, and `Off` if not.
     pub fn effective_mode(&self) -> TlsMode {
-        self.mode.unwrap_or(if self.cert.is_some() { TlsMode::Required } else { TlsMode::Off })
+        self.mode.unwrap_or(if self.secret_file.is_some() || self.cert.is_some() {
+            TlsMode::Required
+        } else {
+            TlsMode::Off
+        })
     }
 
     /// Adds each missing or invalid setting as a `(key, reason)` pair.
-    pub(super) fn check(&self, problems: &mut Vec<(String, String)>) {
+    pub(super) fn check(&self, has_secret: bool, problems: &mut Vec<(String, String)>) {
         for name in self.node_names.iter().filter(|name| !is_host_pattern(name)) {
             let why = format!(
                 "contains \"{name}\", which is not a host name or IP address; use names without a port, such as \
@@ -60,9 +64,15 @@ impl TlsSection {
             ("tls.node_names", !self.node_names.is_empty()),
             ("tls.crl", self.crl.is_some()),
         ];
-        let option = options.into_iter().find_map(|(key, is_set)| is_set.then_some(key));
         let files = [("tls.cert", &self.cert), ("tls.key", &self.key), ("tls.ca", &self.ca)];
         let named: Vec<_> = files.iter().filter(|(_, file)| file.is_some()).map(|(key, _)| *key).collect();
+        let mut options = options.into_iter().filter_map(|(key, is_set)| is_set.then_some(key));
+        if has_secret {
+            let why = "cannot be combined with a secret (tls.secret_file or D_ENGINE_SECRET), which takes the place of \
+                       certificate files; remove one of the two";
+            return problems.extend(named.into_iter().chain(options).map(|key| (key.to_owned(), why.to_owned())));
+        }
+        let option = options.next();
         let is_wanted = self.effective_mode() != TlsMode::Off || option.is_some();
         if named.len() == files.len() || (named.is_empty() && !is_wanted) {
             return;
@@ -76,7 +86,7 @@ impl TlsSection {
             let why = format!(
                 "is required because {because}. TLS requires the node's certificate (tls.cert), its private key \
                  (tls.key) and the CA that signs node certificates (tls.ca); `d-engine certs dev DIR HOST` generates \
-                 all three"
+                 all three. A shared secret (tls.secret_file) can replace them"
             );
             problems.push(((*key).to_owned(), why));
         }
@@ -91,18 +101,54 @@ fn is_host_pattern(name: &str) -> bool {
     host.split('.').all(is_label) || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
 }
 
+impl super::NodeConfig {
+    /// Whether the node's certificate comes from a secret.
+    #[doc(hidden)]
+    pub fn has_secret(&self) -> bool {
+        #[cfg(feature = "server")]
+        if self.unlisted.secret.is_some() {
+            return true;
+        }
+        self.tls.secret_file.is_some()
+    }
+
+    /// Whether TLS clients of the main port need a certificate.
+    #[cfg(feature = "server")]
+    pub(crate) fn has_client_ca(&self) -> bool {
+        self.has_secret() || self.tls.client_ca.is_some()
+    }
+}
+
 #[cfg(feature = "server")]
 impl super::NodeConfig {
     /// Loads the TLS files of the node's main port. Returns `None` if TLS is off.
     #[doc(hidden)]
     pub fn load_tls(&self) -> Result<Option<NodeTls>, TlsError> {
-        let TlsSection { cert, key, ca, client_ca, node_names, crl, .. } = &self.tls;
+        let TlsSection { secret_file, cert, key, ca, client_ca, node_names, crl, .. } = &self.tls;
         let mode = self.tls.effective_mode();
-        let (Some(cert), Some(key), Some(ca), false) = (cert, key, ca, mode == TlsMode::Off) else { return Ok(None) };
+        if mode == TlsMode::Off {
+            return Ok(None);
+        }
+        if let Some(secret) = secret_file.as_ref().map(ClusterSecret::file).or_else(|| self.unlisted.secret.clone()) {
+            return NodeTls::from_secret(secret, &self.hosts(), mode == TlsMode::Required).map(Some);
+        }
+        let (Some(cert), Some(key), Some(ca)) = (cert, key, ca) else { return Ok(None) };
         let mut files = TlsFiles::new(cert, key, ca);
         (files.client_ca, files.node_names, files.crl) = (client_ca.clone(), node_names.clone(), crl.clone());
         files.other_client_cas.extend(self.etcd.trusted_ca_file.clone().filter(|_| self.etcd.listen.is_some()));
         NodeTls::load(files, mode == TlsMode::Required).map(Some)
+    }
+
+    /// The hosts at which clients may dial the main port or the etcd port.
+    fn hosts(&self) -> Vec<String> {
+        let advertised =
+            [ListenerStatus::NODE, ListenerStatus::ETCD].into_iter().flat_map(|port| self.advertised_for(port));
+        let addresses = advertised.chain(self.node.listen.clone()).chain(self.etcd.listen.clone());
+        let host = |address: String| {
+            let (before_port, _) = address.rsplit_once(':')?;
+            Some(before_port.rsplit('/').next()?.trim_matches(['[', ']']).to_owned())
+        };
+        addresses.filter_map(host).collect()
     }
 }
 
@@ -130,6 +176,29 @@ mod tests {
         config.check().unwrap();
         assert_eq!(config.tls.effective_mode(), TlsMode::Required);
         assert_eq!(config.tls_mode(TlsMode::Optional).tls.effective_mode(), TlsMode::Optional);
+    }
+
+    #[cfg(feature = "server")]
+    #[test]
+    fn a_secret_requires_tls_and_is_never_shown() {
+        let secret = ClusterSecret::generate().unwrap();
+        let loaded = NodeConfig::load(None, [(ClusterSecret::VARIABLE.to_owned(), secret.clone())], []).unwrap();
+        for config in [NodeConfig::for_dir("x").secret(&secret), loaded] {
+            config.check().unwrap();
+            assert_eq!(config.tls.effective_mode(), TlsMode::Required);
+            assert!(config.load_tls().unwrap().unwrap().requires_client_certificate());
+            let text = config.to_commented_toml();
+            assert!(!format!("{config:?} {text}").contains(&secret[..16]));
+            assert!(NodeConfig::from_toml("copy", &text).is_err(), "a copy without the secret would be open");
+        }
+    }
+
+    #[cfg(feature = "server")]
+    #[test]
+    fn a_certificate_from_a_secret_lists_the_hosts_of_both_ports() {
+        let mut config = NodeConfig::for_dir("x").listen("[fd00::1]:9081").advertise("node1.example:9081");
+        config.etcd.advertise = Some("https://etcd.example:2379, https://[fd00::2]:2379".to_owned());
+        assert_eq!(config.hosts(), ["node1.example", "etcd.example", "fd00::2", "fd00::1"]);
     }
 
     #[test]

@@ -47,7 +47,7 @@ impl Value {
         }
     }
 
-    fn string(&self) -> Result<String, String> {
+    pub(super) fn string(&self) -> Result<String, String> {
         self.text().map(str::to_owned).ok_or_else(|| format!("must be a quoted string, found {}", self.describe()))
     }
 }

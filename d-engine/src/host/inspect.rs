@@ -41,7 +41,7 @@ impl NodeConfig {
         let mut settings = InspectedSettings::default();
         settings.listen = self.node.listen.clone().unwrap_or_default();
         settings.tls_required = self.tls.effective_mode() == TlsMode::Required;
-        settings.client_certificates = self.tls.client_ca.is_some();
+        settings.client_certificates = self.has_client_ca();
         settings.election_timeout_min_ms = self.raft.election_timeout_min_ms;
         settings.heartbeat_interval_ms = self.raft.heartbeat_interval_ms;
         settings.clock_drift_ppm = self.raft.clock_drift_ppm;

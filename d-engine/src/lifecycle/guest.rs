@@ -22,6 +22,7 @@ pub(crate) fn pin_paths(NodeConfig { node, tls, etcd, backup, .. }: &mut NodeCon
     let files = [
         &mut node.identity_file,
         &mut backup.key_file,
+        &mut tls.secret_file,
         &mut tls.cert,
         &mut tls.key,
         &mut tls.ca,

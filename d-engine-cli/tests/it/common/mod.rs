@@ -33,6 +33,8 @@ pub fn d_engine(arguments: &[&str]) -> Command {
         .stdin(Stdio::null())
         .env_remove("D_ENGINE_ENDPOINTS")
         .env_remove("D_ENGINE_TOKEN")
+        .env_remove("D_ENGINE_SECRET")
+        .env_remove("D_ENGINE_SECRET_FILE")
         .env_remove("RUST_LOG");
     command
 }

@@ -21,6 +21,7 @@ use crate::wire::pipeline_frame::is_framed;
 
 /// Time for the first bytes. In every protocol, the side that dials sends first.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(10);
+const NEEDS_SECRET: &str = "this node requires the cluster's secret; pass --secret-file or set D_ENGINE_SECRET";
 /// Starts every HTTP/2 connection, and no HTTP/1.1 request.
 const HTTP2: &[u8] = b"PRI ";
 /// The length of the whole HTTP/2 preface.
@@ -99,6 +100,7 @@ async fn identify_socket(listener: &Listener, socket: TcpStream, from: IpAddr) -
         return handshake(listener, socket, from).await;
     }
     let needs_tls = listener.tls.as_ref().is_some_and(NodeTls::is_required);
+    let needs_secret = needs_tls && listener.tls.as_ref().is_some_and(NodeTls::has_secret);
     if first[0] == PREAMBLE[0] && listener.peers().is_some() {
         if listener.has_network() {
             return refuse_peer(listener, Stream::Plain(socket)).await;
@@ -107,13 +109,17 @@ async fn identify_socket(listener: &Listener, socket: TcpStream, from: IpAddr) -
             return Some(Caller::Peer(socket));
         }
         listener.rejections.warn(&format!("a node at {from} connected without TLS, but tls.mode is \"required\""));
-        let why = "this node requires TLS; start the connecting node with a certificate (--tls-cert)";
+        let why = match needs_secret {
+            true => NEEDS_SECRET,
+            false => "this node requires TLS; start the connecting node with a certificate (--tls-cert)",
+        };
         inbound::refuse(socket, why).await;
         return None;
     }
     let identity = if listener.has_network() { PeerIdentity::Client } else { PeerIdentity::Plain };
     let client = client(Stream::Plain(socket), identity).await?;
     let objection = match listener.serves {
+        Serves::Node { .. } if needs_secret => Some(NEEDS_SECRET),
         Serves::Node { .. } if needs_tls => {
             Some("this node requires TLS; specify the CA that signed its certificate (--tls-ca)")
         }

@@ -4,6 +4,7 @@ mod chains;
 mod formats;
 mod matrix;
 mod revocation;
+mod secret;
 
 use std::path::Path;
 use std::sync::Arc;
