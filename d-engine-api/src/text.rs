@@ -1,6 +1,5 @@
 //! Decoding of text files: UTF-8, or UTF-16 with a byte-order mark.
 
-use std::borrow::Cow;
 use std::io;
 use std::path::Path;
 
@@ -10,14 +9,14 @@ use std::path::Path;
 /// Fails if the file cannot be read or [decoded](decode).
 pub fn read(path: &Path) -> io::Result<String> {
     let bytes = std::fs::read(path)?;
-    decode(&bytes).map(Cow::into_owned).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, format!("it {why}")))
+    decode(&bytes).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, format!("it {why}")))
 }
 
-/// Returns the text without its byte-order mark. Line endings are unchanged.
+/// Returns the text without its byte-order mark, and with `\n` at the end of each line.
 ///
 /// # Errors
 /// Returns why the bytes are not text, worded to follow the name of the file. The error does not quote them.
-pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
+pub fn decode(bytes: &[u8]) -> Result<String, String> {
     let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(bytes);
     if is_malformed {
         let line = text.chars().take_while(|c| *c != char::REPLACEMENT_CHARACTER).filter(|c| *c == '\n').count() + 1;
@@ -26,7 +25,7 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
     if text.contains('\0') {
         return Err("contains a NUL byte; if it is UTF-16 without a byte-order mark, save it as UTF-8".to_owned());
     }
-    Ok(text)
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 #[cfg(test)]
@@ -40,10 +39,9 @@ mod tests {
     #[test]
     fn a_byte_order_mark_selects_the_encoding_and_is_removed() {
         let marked = "\u{feff}käse\r\n";
-        for bytes in
-            ["käse\r\n".into(), marked.into(), utf16(marked, u16::to_le_bytes), utf16(marked, u16::to_be_bytes)]
+        for bytes in ["käse\r".into(), marked.into(), utf16(marked, u16::to_le_bytes), utf16(marked, u16::to_be_bytes)]
         {
-            assert_eq!(decode(&bytes).unwrap(), "käse\r\n", "{bytes:?}");
+            assert_eq!(decode(&bytes).unwrap(), "käse\n", "{bytes:?}");
         }
         assert_eq!(decode(b"").unwrap(), "");
     }

@@ -122,7 +122,7 @@ pub(crate) fn read_text(file: Option<&Path>, what: &str) -> Result<(String, Stri
         }
     };
     let text = d_engine::text::decode(&bytes).map_err(|why| Failure::usage(format!("{name} {why}")))?;
-    Ok((name, text.into_owned()))
+    Ok((name, text))
 }
 
 /// Arguments as a shell reads them, each behind its flag, which may be empty: hexadecimal if one of them is no plain text.
