@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io::{BufReader, Read};
+use std::io::{self, BufReader, Cursor, Read};
 
 use base64::Engine as _;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use bytes::Bytes;
 use clap::Args;
-use encoding_rs_io::DecodeReaderBytesBuilder;
+use encoding_rs::{Encoding, UTF_8};
 use serde::de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
@@ -75,8 +75,7 @@ fn in_json(bytes: &[u8]) -> (Option<&str>, Option<String>) {
 /// # Errors
 /// The input is invalid or `accept` rejects a key. The message has the form `name:3:17: cause`.
 pub(super) fn read(name: &str, input: impl Read, conversion: Conversion, accept: Accept<'_>) -> Result<Notes, String> {
-    // UTF-8 passes through, so that the JSON parser reports an invalid byte instead of receiving a replacement character.
-    let input = DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(input);
+    let input = as_utf8(input).map_err(|error| format!("cannot read {name}: {error}"))?;
     let mut json = serde_json::Deserializer::from_reader(BufReader::new(input));
     let mut reader = Reader { conversion, accept, notes: Notes::default(), scope: None };
     let mut is_empty = true;
@@ -87,6 +86,21 @@ pub(super) fn read(name: &str, input: impl Read, conversion: Conversion, accept:
     }
     // A failed export leaves an empty file, whereas Consul and etcdctl print JSON even if there are no keys.
     if is_empty { Err(format!("{name} is empty")) } else { Ok(reader.notes) }
+}
+
+/// Removes a byte-order mark. UTF-16 is decoded at once, because a streaming decoder would replace what is malformed.
+fn as_utf8<'a>(mut input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+    let mut bytes = Vec::new();
+    input.by_ref().take(3).read_to_end(&mut bytes)?;
+    match Encoding::for_bom(&bytes) {
+        None => Ok(Box::new(Cursor::new(bytes).chain(input))),
+        Some((encoding, _)) if encoding == UTF_8 => Ok(Box::new(input)),
+        Some(_) => {
+            input.read_to_end(&mut bytes)?;
+            let text = d_engine::text::decode(&bytes).map_err(|why| io::Error::other(format!("it {why}")))?;
+            Ok(Box::new(Cursor::new(text)))
+        }
+    }
 }
 
 fn described(name: &str, error: &serde_json::Error) -> String {
@@ -486,6 +500,9 @@ mod tests {
         assert!(pairs("colour\nblue\n").unwrap_err().contains("etcdctl get -w json"));
         let utf16: Vec<u8> = good.encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert!(pairs(utf16).unwrap_err().contains("UTF-16 with a byte-order mark"));
+        let units = "\u{feff}{\"key\":\"a\",\"value\":\"".encode_utf16().chain([0xd800]).chain("\"}".encode_utf16());
+        let unpaired: Vec<u8> = units.flat_map(u16::to_le_bytes).collect();
+        assert!(pairs(unpaired).unwrap_err().contains("is not valid UTF-16LE"));
         assert!(
             pairs(b"\xef\xbb\xbf{\"key\":\"k\xe4se\",\"value\":\"\"}").unwrap_err().contains("Convert it to UTF-8")
         );
