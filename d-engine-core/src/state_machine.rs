@@ -375,7 +375,7 @@ pub trait StateMachine: Send + Sync + 'static {
         }
     }
 
-    // The node's private channel to the built-in key-value store. Released programs may implement these. Add no more: use a handle.
+    // The node's private channel to the built-in key-value store. Add no more: use a handle.
 
     /// Like [`read_at`](StateMachine::read_at) for built-in key-value queries, but without encoding the query and response.
     /// In-process callers use it. Returns `None` if the state machine handles only encoded queries.
@@ -471,7 +471,7 @@ pub trait StateMachine: Send + Sync + 'static {
         Ok(())
     }
 
-    // The node calls none of the following. Released programs implement or call them.
+    // The node calls none of the following. The published guide to state machines lists them.
 
     #[doc(hidden)]
     fn is_empty(&self) -> bool {

@@ -5,7 +5,7 @@
 //!
 //! # Is it the built-in state machine?
 //!
-//! The node asks this in five ways. They differ for wrappers and unnamed machines, and released programs rely on each difference.
+//! The node asks this in five ways. They differ for wrappers and unnamed machines.
 //!
 //! | State machine | `is_key_value` | `is_known_to_speak_key_value` | `built_in` | `built_in_behind_wrappers` | `has_only_a_store` |
 //! |---|---|---|---|---|---|

@@ -24,7 +24,7 @@ pub fn check_user_name(name: &str) -> Result<(), AccessError> {
     Err(AccessError::InvalidName { limit: MAX_USER_LEN as u64 })
 }
 
-/// Whether the name needs no escaping anywhere.
+/// Whether the name needs no escaping anywhere. This decides a flag in the encoding of `AccessChange`, so it must not change.
 pub(super) fn is_plain(name: &str) -> bool {
     (1..=PLAIN_LEN_MAX).contains(&name.len()) && percent_encoded(name) == name && !name.starts_with('-')
 }
