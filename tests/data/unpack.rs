@@ -9,7 +9,8 @@ use tempfile::TempDir;
 pub(crate) fn unpack(file: &str) -> TempDir {
     let mut candidates = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|dir| dir.join("tests/data/releases"));
     let releases = candidates.find(|dir| dir.is_dir()).unwrap();
-    let decoder = ruzstd::decoding::StreamingDecoder::new(File::open(releases.join(file)).unwrap()).unwrap();
+    let packed = File::open(releases.join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
+    let decoder = ruzstd::decoding::StreamingDecoder::new(packed).unwrap();
     let unpacked = tempfile::tempdir().unwrap();
     tar::Archive::new(decoder).unpack(unpacked.path()).unwrap();
     unpacked

@@ -7,8 +7,9 @@ pub mod notebook;
 pub mod orders;
 pub mod reminders;
 pub mod small;
+#[path = "../unpack.rs"]
+mod unpacking;
 
-use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -23,12 +24,7 @@ pub const WITHIN: Duration = Duration::from_secs(60);
 
 /// Unpacks `releases/COMMIT/NAME.tar.zst` into a temporary directory.
 pub fn unpack(commit: &str, name: &str) -> TempDir {
-    let unpacked = tempfile::tempdir().unwrap();
-    let path = format!("{RELEASES}/{commit}/{name}.tar.zst");
-    let packed = File::open(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
-    let decoder = ruzstd::decoding::StreamingDecoder::new(packed).unwrap();
-    tar::Archive::new(decoder).unpack(unpacked.path()).unwrap();
-    unpacked
+    unpacking::unpack(&format!("{commit}/{name}.tar.zst"))
 }
 
 pub fn config(dir: &Path) -> NodeConfig {
