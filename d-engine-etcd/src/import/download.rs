@@ -8,13 +8,16 @@ use bytes::Bytes;
 use d_engine::command::KeySpan;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use prost::Message as _;
-use tonic::Code;
+use tonic::{Code, Response};
 
 use super::connection::Connection;
 use super::{ImportError, Source, blocking};
+use crate::proto::etcdserverpb::auth_client::AuthClient;
 use crate::proto::etcdserverpb::kv_client::KvClient;
 use crate::proto::etcdserverpb::lease_client::LeaseClient;
-use crate::proto::etcdserverpb::{LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, RangeResponse};
+use crate::proto::etcdserverpb::{
+    AuthStatusRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, RangeResponse,
+};
 use crate::snapshot_file::{Reader, Writer};
 
 /// etcd limits a page only by keys, so their number adapts until a page has about this many bytes.
@@ -57,7 +60,7 @@ pub async fn download(source: &Source, prefix: Bytes, progress: impl Fn(u64, u64
     while let Some((id, ttl_seconds)) = leases.try_next().await? {
         writer.lease(id, ttl_seconds);
     }
-    if etcd.is_logged_in() {
+    if etcd.is_logged_in() || has_authentication(&etcd).await? {
         writer.protect();
     }
     let revision = pages.request.revision;
@@ -132,6 +135,18 @@ async fn all_leases(etcd: &Connection<'_>) -> Result<Vec<i64>, ImportError> {
         LeaseClient::new(channel).max_decoding_message_size(RESPONSE_LEN_MAX).lease_leases(request).await
     });
     Ok(listed.await?.leases.iter().map(|lease| lease.id).collect())
+}
+
+/// Asks etcd, because a client certificate can take the place of a login. etcd 3.4 does not know the request.
+async fn has_authentication(etcd: &Connection<'_>) -> Result<bool, ImportError> {
+    let is_enabled = etcd.call(AuthStatusRequest {}, |channel, request| async {
+        match AuthClient::new(channel).auth_status(request).await {
+            Err(status) if status.code() == Code::PermissionDenied => Ok(Response::new(true)),
+            Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(false)),
+            response => Ok(response?.map(|status| status.enabled)),
+        }
+    });
+    is_enabled.await
 }
 
 /// The id, and the seconds that the lease was granted for; 0 if it has ended. Leases cannot be read at a revision.

@@ -257,4 +257,10 @@ async fn with_tls_a_client_is_the_user_that_its_certificate_names() {
         let answer = exchange(socket, line, "", body).await;
         assert!(answer.contains(expected), "{name:?}: {answer}");
     }
+
+    // An import sees that the keys are protected, although it has not logged in.
+    let mut source = d_engine_etcd::import::Source::new([format!("https://localhost:{}", server.address().port())]);
+    source.ca = settings.trusted_ca_file;
+    source.certificate = file("root", certificate("root").pem()).zip(settings.key_file);
+    assert!(d_engine_etcd::import::download(&source, "".into(), |_, _| ()).await.unwrap().is_protected());
 }
