@@ -44,7 +44,7 @@ pub enum FailureKind {
     Ahead,
     /// The node has stopped at data that only a newer version can apply. Its own data is intact, and it resumes after an upgrade.
     NeedsUpgrade,
-    /// The node requires the cluster's secret, and the client has none.
+    /// The node requires the cluster's secret, and the client has none or another one.
     SecretRequired,
 }
 
@@ -72,7 +72,7 @@ const NAMES: &[(FailureKind, &str)] = &[
 ];
 
 /// Lower-case phrases that identify a kind in a message. The first match wins.
-const PHRASES: [(&str, FailureKind); 14] = [
+const PHRASES: [(&str, FailureKind); 15] = [
     ("differs from the majority", FailureKind::Diverged),
     (FailureKind::NO_SPACE_LEFT, FailureKind::DiskFull),
     ("quota exceeded", FailureKind::DiskFull),
@@ -84,6 +84,7 @@ const PHRASES: [(&str, FailureKind); 14] = [
     ("formed without it", FailureKind::NotAdmitted),
     ("(--tls-cert and --tls-key)", FailureKind::ClientCertificateRequired),
     ("requires the cluster's secret", FailureKind::SecretRequired),
+    ("; give both sides the same secret", FailureKind::SecretRequired),
     ("(--tls-ca)", FailureKind::TlsRequired),
     ("does not use tls", FailureKind::TlsUnavailable),
     ("certificate", FailureKind::CertificateRejected),

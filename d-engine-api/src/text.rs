@@ -28,6 +28,12 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
     Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
+/// Whether what should be the name of a file is probably a cluster's secret, which no message may repeat.
+pub fn is_misplaced_secret(name: &str) -> bool {
+    let is_digits = name.chars().all(|char| char.is_ascii_hexdigit() || char.is_whitespace());
+    is_digits && name.trim().len() >= 32 && !Path::new(name).exists()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -49,7 +49,7 @@ pub use keys::{
     BackupSection, ClusterSection, EtcdSection, HttpSection, LimitsSection, NodeSection, RaftSection, RepairSection,
     SnapshotSection, StorageSection, TlsSection,
 };
-pub use load::{Explained, Origin};
+pub use load::{Explained, Origin, SECRET_FILE_VARIABLE, SECRET_VARIABLE};
 pub use options::StorageOptions;
 pub use problem::{ConfigErrors, ConfigProblem, Place};
 pub(crate) use seeds::IdOrigin;
@@ -63,7 +63,8 @@ pub use tls::TlsMode;
 /// ```
 /// let config = d_engine::NodeConfig::for_dir("./data")
 ///     .listen("10.0.0.1:9081")
-///     .seeds(["10.0.0.1:9081", "10.0.0.2:9081", "10.0.0.3:9081"]);
+///     .seeds(["10.0.0.1:9081", "10.0.0.2:9081", "10.0.0.3:9081"])
+///     .secret_file("cluster.secret");
 /// config.check()?;
 /// # Ok::<(), d_engine::ConfigErrors>(())
 /// ```

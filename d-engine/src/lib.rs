@@ -226,7 +226,8 @@ pub mod access {
 ///
 /// let config = NodeConfig::for_dir("./data")
 ///     .listen("10.0.0.1:9081")
-///     .seeds(["10.0.0.1:9081", "10.0.0.2:9081", "10.0.0.3:9081"]);
+///     .seeds(["10.0.0.1:9081", "10.0.0.2:9081", "10.0.0.3:9081"])
+///     .secret_file("cluster.secret");
 /// let node = Node::builder(config).start().await?;
 /// node.wait_ready(std::time::Duration::from_secs(30)).await?;
 /// # Ok(())

@@ -22,11 +22,14 @@ pub(crate) struct Secret {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Writes nodes-ca.pem, client.pem and client.key, and replaces them if they exist. The certificate cannot be used by a node,
-and is valid until the secret is rotated.")]
+and is valid until the secret is rotated. During a rotation, run the command again after each change of the secret's file.")]
 pub(crate) struct Client {
     /// Directory to write the files to
     #[arg(value_name = "DIR")]
     directory: PathBuf,
+    /// Common name of the certificate, which the audit log and a program's authorizer see
+    #[arg(long, default_value = "client")]
+    name: String,
     #[command(flatten)]
     secret: SecretArguments,
 }
@@ -47,10 +50,10 @@ fn create(path: &Path) -> Result<(), String> {
     file.sync_all().map_err(|error| format!("{}: {error}", path.display()))
 }
 
-pub(super) fn client(Client { directory, secret }: Client) -> Result<(), Failure> {
+pub(super) fn client(Client { directory, name, secret }: Client) -> Result<(), Failure> {
     let next = "d-engine certs client DIR --secret-file FILE";
     let secret = secret.get().ok_or_else(|| Failure::usage("the cluster's secret is required").next(next))?;
-    let issued = secret.issue_client_certificate("client").map_err(|error| Failure::usage(error).next(next))?;
+    let issued = secret.issue_client_certificate(&name).map_err(|error| Failure::usage(error).next(next))?;
     let set = CertificateSet::of_client(&directory, &issued).or_try(next)?;
     print(format_args!("wrote nodes-ca.pem, client.pem and client.key to {}", directory.display()));
     print("to connect with these files:");

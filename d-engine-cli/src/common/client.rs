@@ -1,9 +1,10 @@
 //! Options shared by all client commands: endpoints, timeout and output format.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use d_engine::config::{SECRET_FILE_VARIABLE, SECRET_VARIABLE};
 use d_engine_net::{AccessToken, Client, ClientOptions, ClientTls, ClusterSecret};
 
 use super::failure::Failure;
@@ -11,7 +12,6 @@ use super::input::{read_text, seconds};
 use super::output::Format;
 
 const ENDPOINTS: &str = "D_ENGINE_ENDPOINTS";
-pub(crate) const SECRET_FILE: &str = "D_ENGINE_SECRET_FILE";
 const TOKEN: &str = "D_ENGINE_TOKEN";
 /// What an admin does for a user who has none.
 const NEW_TOKEN: &str = "d-engine access token NAME";
@@ -39,7 +39,7 @@ pub(crate) struct ClientArguments {
     pub(crate) token_file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) secret: SecretArguments,
-    /// CA certificates for verifying the nodes; enables TLS, and takes precedence over a secret
+    /// CA certificates for verifying the nodes; enables TLS
     #[arg(long, env = "D_ENGINE_TLS_CA", value_name = "FILE")]
     pub(crate) tls_ca: Option<PathBuf>,
     /// Client certificate, if the nodes require one
@@ -60,15 +60,19 @@ pub(crate) struct ClientArguments {
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct SecretArguments {
     /// File that contains the cluster's secret; by default the secret is read from D_ENGINE_SECRET
-    // A variable that holds the secret by mistake must not appear in the help.
-    #[arg(long, env = SECRET_FILE, hide_env_values = true, value_name = "FILE")]
+    #[arg(long, env = SECRET_FILE_VARIABLE, value_name = "FILE")]
     secret_file: Option<PathBuf>,
 }
 
 impl SecretArguments {
     pub(crate) fn get(&self) -> Option<ClusterSecret> {
-        let from_variable = || Some(ClusterSecret::text(std::env::var_os(ClusterSecret::VARIABLE)?.to_string_lossy()));
+        let from_variable = || Some(ClusterSecret::text(std::env::var_os(SECRET_VARIABLE)?.to_string_lossy()));
         self.secret_file.as_ref().map(ClusterSecret::file).or_else(from_variable)
+    }
+
+    /// Whether the file is named by a flag, and not by a variable.
+    fn is_flag(&self) -> bool {
+        self.secret_file.as_ref().is_some_and(|path| is_flag(SECRET_FILE_VARIABLE, path))
     }
 }
 
@@ -110,27 +114,33 @@ impl ClientArguments {
 
     fn connect_as_stranger(&self, options: ClientOptions) -> Result<Client, Failure> {
         let options = options.timeout(self.timeout());
-        let (mut tls, next) = match (&self.tls_ca, self.secret.get()) {
-            (Some(ca), _) => (ClientTls::new(ca), "d-engine status --endpoints HOST:PORT --tls-ca FILE"),
-            (None, Some(secret)) => (secret.into(), "d-engine status --endpoints HOST:PORT --secret-file FILE"),
-            (None, None) if self.tls_cert.is_some() => {
+        let (tls, next) = match (&self.tls_ca, self.secret.get()) {
+            (Some(ca), _) if !self.secret.is_flag() => (self.certificates(ca), "--tls-ca"),
+            (_, Some(secret)) => (secret.into(), "--secret-file"),
+            _ if self.tls_cert.is_some() => {
                 let why = "--tls-cert requires --tls-ca, the CA that signed the nodes' certificates";
                 return Err(Failure::usage(why).next("d-engine status --tls-ca FILE"));
             }
-            (None, None) => {
+            _ => {
                 return Client::with_options(&self.endpoints, options).map_err(|error| {
                     Failure::usage(format!("--endpoints: {error}")).next("d-engine status --endpoints HOST:PORT")
                 });
             }
         };
+        let next = &format!("d-engine status --endpoints HOST:PORT {next} FILE");
+        tls.check().map_err(|error| Failure::usage(error).next(next))?;
+        Client::with_tls(&self.endpoints, options, tls).map_err(|error| Failure::usage(error).next(next))
+    }
+
+    fn certificates(&self, ca: &Path) -> ClientTls {
+        let mut tls = ClientTls::new(ca);
         if let (Some(certificate), Some(key)) = (&self.tls_cert, &self.tls_key) {
             tls = tls.certificate(certificate, key);
         }
         if let Some(crl) = &self.tls_crl {
             tls = tls.crl(crl);
         }
-        tls.check().map_err(|error| Failure::usage(error).next(next))?;
-        Client::with_tls(&self.endpoints, options, tls).map_err(|error| Failure::usage(error).next(next))
+        tls
     }
 
     /// The deadline of a request.
@@ -168,8 +178,7 @@ impl ClientArguments {
         let tls = tls.into_iter().filter_map(|(flag, path)| {
             let path = path.as_ref()?;
             let variable = format!("D_ENGINE_{}", flag.replace('-', "_").to_uppercase());
-            let is_given = std::env::var_os(variable).is_none_or(|set| set != path.as_os_str());
-            is_given.then(|| format!(" --{flag} {}", path.display()))
+            is_flag(&variable, path).then(|| format!(" --{flag} {}", path.display()))
         });
         // What is suggested about access is for an admin to run.
         let token = self.token_file.as_ref().filter(|_| !command.starts_with("d-engine access "));
@@ -181,6 +190,11 @@ impl ClientArguments {
         let (before, after) = command.split_at(own.unwrap_or(command.len()));
         format!("{before}{options}{after}")
     }
+}
+
+/// Whether an option has another value than its variable.
+fn is_flag(variable: &str, value: &Path) -> bool {
+    std::env::var_os(variable).is_none_or(|set| set != value.as_os_str())
 }
 
 #[cfg(test)]

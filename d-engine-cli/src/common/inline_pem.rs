@@ -1,4 +1,7 @@
-//! Rejects PEM text that is given in place of a file name, before a usage error or `--help` can print a private key.
+//! Rejects PEM text or a secret that is given in place of a file name, before a usage error or `--help` can print it.
+
+use d_engine::config::SECRET_FILE_VARIABLE;
+use d_engine::text::is_misplaced_secret;
 
 use super::failure::Failure;
 
@@ -17,11 +20,15 @@ pub(crate) fn check() -> Result<(), Failure> {
     let flags =
         flags.filter(|(name, _)| name.starts_with("--")).map(|(name, value)| (name.to_owned(), value.to_owned()));
     let mut given = flags.chain(std::env::vars_os().map(|(name, value)| (text(name), text(value))));
-    let is_pem = |(name, value): &(String, String)| {
-        SETTINGS.iter().any(|prefix| name.starts_with(prefix)) && MARKERS.iter().any(|marker| value.contains(marker))
+    let misplaced = |(name, value): (String, String)| {
+        if ["--secret-file", SECRET_FILE_VARIABLE].contains(&&*name) && is_misplaced_secret(&value) {
+            return Some((name, "a secret"));
+        }
+        let is_for_tls = SETTINGS.iter().any(|prefix| name.starts_with(prefix));
+        (is_for_tls && MARKERS.iter().any(|marker| value.contains(marker))).then_some((name, "PEM text"))
     };
-    given.find(is_pem).map_or(Ok(()), |(name, _)| {
-        let why = format!("{name} contains PEM text instead of a file name");
+    given.find_map(misplaced).map_or(Ok(()), |(name, what)| {
+        let why = format!("{name} contains {what} instead of a file name");
         Err(Failure::usage(why).next("the same command with the path of a file that contains the text"))
     })
 }

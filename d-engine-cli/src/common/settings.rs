@@ -50,9 +50,13 @@ pub(crate) fn setting(text: &str) -> Result<(String, String), String> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
-/// The environment variables that are UTF-8.
+/// The environment variables that are UTF-8, and those of the secret in any case, because a node without them would be open.
 pub(crate) fn environment() -> impl Iterator<Item = (String, String)> {
-    std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+    std::env::vars_os().filter_map(|(name, value)| {
+        let name = name.into_string().ok()?;
+        let is_kept = value.to_str().is_some() || name.contains("SECRET");
+        is_kept.then(|| (name, value.to_string_lossy().into_owned()))
+    })
 }
 
 /// The path of a configuration file, which may be standard input.

@@ -105,6 +105,9 @@ fn plan(config: &NodeConfig) -> String {
     };
     let describe = |port: &ListenerStatus| match &*port.name {
         ListenerStatus::NODE => format!(", listen address {}, TLS {}", port.address, config.tls.effective_mode()),
+        ListenerStatus::ETCD if config.etcd.cert_file.is_none() => {
+            format!("; etcd port {}, TLS {}", port.address, config.tls.effective_mode())
+        }
         name => format!("; {name} port {}, TLS {}", port.address, if port.tls_required { "required" } else { "off" }),
     };
     format!("data {data}{}", config.listeners().iter().map(describe).collect::<String>())

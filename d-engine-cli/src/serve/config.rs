@@ -69,7 +69,10 @@ impl Layers {
 pub(crate) fn ineffective_variables(names: impl Iterator<Item = String>) -> Vec<String> {
     let meant = |name: &String| {
         // These are for the commands that ask a cluster.
-        let name = name.strip_prefix("D_ENGINE_").filter(|name| !name.starts_with("TLS_"))?.to_lowercase();
+        let name = name
+            .strip_prefix("D_ENGINE_")
+            .filter(|name| !["TLS_CA", "TLS_CERT", "TLS_KEY", "TLS_CRL"].contains(name))?
+            .to_lowercase();
         d_engine::config::keys().iter().find(|key| key.name().replace('.', "_") == name)
     };
     names

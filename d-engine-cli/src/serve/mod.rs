@@ -31,7 +31,6 @@ use d_engine::cluster::StartError;
 use d_engine::config::{Engine, Origin};
 use d_engine::{Error, NodeConfig, RepairNotice, StartupError};
 
-use crate::common::client::SECRET_FILE;
 use crate::common::engine::{available, engine, is_volatile};
 use crate::common::failure::{Failure, OrFail as _};
 use crate::common::owner::{Owner, other_owner};
@@ -102,7 +101,7 @@ pub(crate) struct Serve {
     peers: Option<String>,
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "peers", help = about("join"))]
     join: Option<String>,
-    #[arg(long, env = SECRET_FILE, hide_env_values = true, value_name = "FILE", help = about("secret-file"))]
+    #[arg(long, value_name = "FILE", help = about("secret-file"))]
     secret_file: Option<PathBuf>,
     #[arg(long, value_name = "FILE", help = about("tls-cert"))]
     tls_cert: Option<PathBuf>,

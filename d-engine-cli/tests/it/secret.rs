@@ -51,6 +51,10 @@ fn a_node_with_an_unusable_secret_does_not_start() {
     }
     run(&[&start[..], &["--secret-file", &path, "--tls-client-ca", "ca.pem"]].concat())
         .failed(2, "tls.client_ca cannot be combined with a secret");
+    for command in [&start[..], &["status"]] {
+        let refused = run(&[command, &["--secret-file", &secret]].concat()).failed(2, "instead of a file name");
+        assert!(!refused.err.contains(&secret[..16]), "{refused:?}");
+    }
     assert!(!data.join("node").exists());
 }
 
@@ -75,7 +79,7 @@ fn only_callers_with_the_secret_or_a_certificate_from_it_are_served() {
     let intrude = ["put", "k", "intruder", "--endpoints", &address, "--timeout", "2"];
     let refused = run(&intrude).failed(1, "requires the cluster's secret");
     assert!(refused.err.contains("try: d-engine status --secret-file FILE"), "{refused:?}");
-    run_with_secret(&other, &intrude).failed(1, "the same secret");
+    run_with_secret(&other, &intrude).failed(1, "the same secret").failed(1, "--secret-file FILE");
     server.wait_for_line("the same secret");
     run_with_secret(&secret[..40], &intrude).failed(2, "40 digits");
 
@@ -117,7 +121,25 @@ fn only_callers_with_the_secret_or_a_certificate_from_it_are_served() {
     }
 }
 
-/// Writes a new key whenever `step` waits, and checks afterwards that each is there.
+#[test]
+fn a_waiting_node_joins_once_its_secret_is_corrected() {
+    let directory = tempfile::tempdir().unwrap();
+    let (path, secret) = generate(directory.path(), "secret");
+    let (wrong_path, _) = generate(directory.path(), "wrong");
+    let addresses = [free_address(), free_address()];
+    let seeds = addresses.join(",");
+    let start = |name: &str, address: &str, secret_file: &str| {
+        serve(d_engine(&[]), &directory.path().join(name), address, &["--seeds", &seeds, "--secret-file", secret_file])
+    };
+    let nodes = [start("n1", &addresses[0], &path), start("n2", &addresses[1], &wrong_path)];
+    nodes[0].wait_for_line("the same secret");
+    fs::write(&wrong_path, secret).unwrap();
+    eventually("both form a cluster", || {
+        run(&["put", "k", "v", "--endpoints", &seeds, "--secret-file", &path]).code == 0
+    });
+}
+
+/// Writes new keys during `step`, and checks afterwards that each is there.
 async fn under_load(client: &Client, prefix: &str, step: impl FnOnce()) {
     let (stop, mut stopped) = tokio::sync::oneshot::channel::<()>();
     let writer = client.clone();

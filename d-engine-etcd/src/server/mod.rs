@@ -13,7 +13,7 @@ mod routes;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use d_engine::config::EtcdSection;
+use d_engine::config::{EtcdSection, TlsMode};
 use d_engine::{ClientError, Node, RepairNotice};
 use d_engine_net::port::ListenSocket;
 use d_engine_net::{NodeTls, TlsError, port};
@@ -130,7 +130,9 @@ impl EtcdPort {
     }
 
     fn url(&self, node: &Node) -> String {
-        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        // While TLS is optional, some clients still lack it.
+        let is_required = self.settings.cert_file.is_some() || node.config().tls.effective_mode() == TlsMode::Required;
+        let scheme = if is_required { "https" } else { "http" };
         if !self.address.ip().is_unspecified() {
             return format!("{scheme}://{}", self.address);
         }

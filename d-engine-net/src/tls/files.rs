@@ -40,8 +40,7 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
                 .to_owned(),
         );
     }
-    let is_secret = name.trim().len() >= 64 && name.chars().all(|it| it.is_ascii_hexdigit() || it.is_whitespace());
-    if is_secret && !path.exists() {
+    if crate::api::text::is_misplaced_secret(&name) {
         return Err("a TLS setting contains a secret instead of a file name; specify the path of its file".to_owned());
     }
     let read = || {

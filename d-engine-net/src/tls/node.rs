@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use rustls::server::{Acceptor, ClientHello, NoServerSessionStorage};
 use rustls::sign::SingleCertAndKey;
 use tokio::io::BufReader;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
 use super::certificate::{Certificate, date};
@@ -39,6 +40,10 @@ struct Shared {
     setup: Mutex<Arc<Setup>>,
     /// Held while a new setup is derived from the current one.
     reloading: Mutex<()>,
+    /// When the files are read next. Two ports can share them.
+    reload_at: Mutex<Instant>,
+    /// The day on which the notices were last logged.
+    noticed_day: AtomicU64,
     /// Why the last reload failed.
     failure: Mutex<Option<Failure>>,
     /// The open connections that a new revocation list may close.
@@ -130,6 +135,8 @@ impl NodeTls {
             is_required: required,
             setup: Mutex::new(Arc::new(setup)),
             reloading: Mutex::default(),
+            reload_at: Mutex::new(Instant::now() + RELOAD_INTERVAL),
+            noticed_day: AtomicU64::default(),
             failure: Mutex::default(),
             connections: Mutex::default(),
             logged: Mutex::default(),
@@ -318,18 +325,30 @@ impl NodeTls {
 
     /// Reloads changed files and logs the notices once a day. Never completes.
     pub(crate) async fn keep_current(self) {
-        let mut noticed = None;
         loop {
             let day = now() / DAY_S;
-            if noticed != Some(day) {
-                noticed = Some(day);
+            if self.shared.noticed_day.swap(day, Ordering::Relaxed) != day {
                 self.notices().iter().for_each(|notice| tracing::warn!("{notice}"));
             }
-            sleep(RELOAD_INTERVAL).await;
-            let this = self.clone();
-            // This fails only while the runtime is shutting down.
-            let _ = tokio::task::spawn_blocking(move || this.refresh()).await;
+            let reload_at = *lock(&self.shared.reload_at);
+            sleep_until(reload_at).await;
+            self.reload_if_due().await;
         }
+    }
+
+    /// Reloads changed files, unless they were read in the last 5 s. A port that serves does this automatically.
+    #[doc(hidden)]
+    pub async fn reload_if_due(&self) {
+        {
+            let mut reload_at = lock(&self.shared.reload_at);
+            if Instant::now() < *reload_at {
+                return;
+            }
+            *reload_at = Instant::now() + RELOAD_INTERVAL;
+        }
+        let this = self.clone();
+        // This fails only while the runtime is shutting down.
+        let _ = tokio::task::spawn_blocking(move || this.refresh()).await;
     }
 
     /// Reloads the files if they have changed.

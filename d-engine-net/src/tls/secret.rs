@@ -56,9 +56,6 @@ pub struct ClientCertificate {
 }
 
 impl ClusterSecret {
-    /// The environment variable from which the server and the CLI read the secret.
-    pub const VARIABLE: &str = "D_ENGINE_SECRET";
-
     /// Reads the secret from a file, and again whenever the file changes.
     pub fn file(path: impl Into<PathBuf>) -> Self {
         Self(Source::File(path.into()))
@@ -79,7 +76,8 @@ impl ClusterSecret {
         Ok(hex::encode(secret))
     }
 
-    /// Issues a certificate with this common name. It is valid for as long as the nodes accept the first secret.
+    /// Issues a certificate with this common name, from the first secret. The result trusts the nodes of each
+    /// secret, so issue it again whenever a rotation adds a secret or changes the first one.
     ///
     /// # Errors
     /// The secret cannot be read, or is malformed.

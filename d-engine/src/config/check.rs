@@ -56,6 +56,7 @@ impl NodeConfig {
         self.check_seeds(&mut problems);
         self.check_identity(&mut problems);
         self.tls.check(self.has_secret(), &mut problems);
+        self.check_etcd_clients(&mut problems);
         self.check_quota(&mut problems);
         self.check_units(&mut problems);
         if self.backup.url.as_deref().is_some_and(has_variable) {

@@ -327,7 +327,8 @@ sections! {
         /// File with the secret that the cluster's nodes and clients share.
         ///
         /// The node issues its own certificate from the secret, so no other key of this section but `mode` can be set. `d-engine certs
-        /// secret` generates the file. If this key is unset, the environment variable `D_ENGINE_SECRET` can hold the secret itself.
+        /// secret` generates the file. The variable `D_ENGINE_SECRET_FILE` also sets this key. If it is unset, `D_ENGINE_SECRET` can hold
+        /// the secret itself.
         secret_file: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/cluster.secret");
         /// The node's certificate, followed by any intermediate certificates.
         cert: Option<PathBuf> = None, PLAIN.like("/etc/d-engine/node1.pem");

@@ -8,7 +8,7 @@ mod syntax_hints;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use d_engine_api::text::decode;
+use d_engine_api::text::{decode, is_misplaced_secret};
 
 use super::key::{Key, key, keys, section_about};
 use super::options::{OPTIONS, option_name};
@@ -19,10 +19,15 @@ use file::File;
 use nearest::nearest;
 
 const ENVIRONMENT_PREFIX: &str = "D_ENGINE__";
+/// The environment variable that holds the cluster's secret.
+pub const SECRET_VARIABLE: &str = "D_ENGINE_SECRET";
+/// The environment variable that sets `tls.secret_file` for a node, and names that file for the commands of the CLI.
+pub const SECRET_FILE_VARIABLE: &str = "D_ENGINE_SECRET_FILE";
+const SECRET_FILE: &str = "tls.secret_file";
 /// Each problem quotes its line, which may hold a long list.
 const PROBLEMS_PER_KEY_MAX: usize = 20;
 /// The keys that tie a node to its cluster. Templates turn an unset variable into an empty one, which must not erase them.
-const IDENTIFYING: [&str; 9] = [
+const IDENTIFYING: [&str; 8] = [
     "cluster.id",
     "cluster.join",
     "cluster.peers",
@@ -31,7 +36,6 @@ const IDENTIFYING: [&str; 9] = [
     "node.data_dir",
     "node.identity_file",
     "node.listen",
-    "tls.secret_file",
 ];
 
 /// A setting with its effective value and the source of that value.
@@ -66,8 +70,8 @@ impl NodeConfig {
     /// Loads a configuration from a file, environment variables and overrides.
     ///
     /// Later sources take precedence: first the file at `path`, then the `D_ENGINE__SECTION__KEY` variables in `environment`, then
-    /// `overrides`, which are `(section.key, value)` pairs. `D_ENGINE_SECRET` holds the cluster's secret. Other environment
-    /// variables are ignored.
+    /// `overrides`, which are `(section.key, value)` pairs. [`SECRET_VARIABLE`] and [`SECRET_FILE_VARIABLE`] supply the
+    /// cluster's secret. Other environment variables are ignored.
     ///
     /// # Errors
     /// Returns all problems at once: unknown keys, values of the wrong type and conflicting settings. If the file is unreadable
@@ -150,7 +154,9 @@ impl Loader {
             if let Some(name) = variable.strip_prefix(ENVIRONMENT_PREFIX) {
                 let key = name.to_ascii_lowercase().replacen("__", ".", 1);
                 loader.set(&key, &Value::Text(value), Place::Environment { variable });
-            } else if variable == "D_ENGINE_SECRET" {
+            } else if variable == SECRET_FILE_VARIABLE {
+                loader.set(SECRET_FILE, &Value::Text(value), Place::Environment { variable });
+            } else if variable == SECRET_VARIABLE {
                 secret = Some(value);
             }
         }
@@ -202,6 +208,14 @@ impl Loader {
             let place = place.begin(key.chars().count());
             return self.problems.push(ConfigProblem::new(name, unknown(name)).at(Some(place)));
         };
+        if key.name == SECRET_FILE
+            && let Ok(path) = value.string()
+            && (path.trim().is_empty() || is_misplaced_secret(&path))
+        {
+            // An empty value would turn TLS off. The problem has no place, because that would quote the secret.
+            let why = "must be the path of the secret's file, but is empty or contains the secret itself";
+            return self.problems.push(ConfigProblem::new(SECRET_FILE, why));
+        }
         let is_blank = matches!((value, &place), (Value::Text(text), Place::Environment { .. }) if text.trim_matches([' ', '\t', '\r', '\n', ',']).is_empty());
         let before = key.shown(&self.config);
         let why = match key.set(&mut self.config, value) {

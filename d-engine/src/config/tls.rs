@@ -112,6 +112,15 @@ impl super::NodeConfig {
         self.tls.secret_file.is_some()
     }
 
+    /// Refuses an etcd port that would admit the callers that the secret keeps from the main port.
+    pub(super) fn check_etcd_clients(&self, problems: &mut Vec<(String, String)>) {
+        if self.has_secret() && self.etcd.cert_file.is_some() && self.etcd.trusted_ca_file.is_none() {
+            let why = "is required because etcd.cert_file is set, so the secret does not protect the etcd port; set it, \
+                       or remove etcd.cert_file and etcd.key_file";
+            problems.push(("etcd.trusted_ca_file".to_owned(), why.to_owned()));
+        }
+    }
+
     /// Whether TLS clients of the main port need a certificate.
     #[cfg(feature = "server")]
     pub(crate) fn has_client_ca(&self) -> bool {
@@ -182,7 +191,7 @@ mod tests {
     #[test]
     fn a_secret_requires_tls_and_is_never_shown() {
         let secret = ClusterSecret::generate().unwrap();
-        let loaded = NodeConfig::load(None, [(ClusterSecret::VARIABLE.to_owned(), secret.clone())], []).unwrap();
+        let loaded = NodeConfig::load(None, [(crate::config::SECRET_VARIABLE.to_owned(), secret.clone())], []).unwrap();
         for config in [NodeConfig::for_dir("x").secret(&secret), loaded] {
             config.check().unwrap();
             assert_eq!(config.tls.effective_mode(), TlsMode::Required);
@@ -191,6 +200,26 @@ mod tests {
             assert!(!format!("{config:?} {text}").contains(&secret[..16]));
             assert!(NodeConfig::from_toml("copy", &text).is_err(), "a copy without the secret would be open");
         }
+    }
+
+    #[test]
+    fn a_mistake_with_the_secret_never_opens_a_port() {
+        let secret = "0123456789abcdef".repeat(4);
+        for variable in ["D_ENGINE_SECRET_FILE", "D_ENGINE__TLS__SECRET_FILE"] {
+            let load = |value: &str| NodeConfig::load(None, [(variable.to_owned(), value.to_owned())], []);
+            assert_eq!(load("cluster.secret").unwrap().tls.effective_mode(), TlsMode::Required);
+            for value in ["", &secret, &secret[1..]] {
+                let text = load(value).unwrap_err().to_string();
+                assert!(text.contains("must be the path") && !text.contains("12345"), "{text}");
+            }
+        }
+        let text = NodeConfig::from_toml("a", &format!("[tls]\nsecret_file = '{secret}'")).unwrap_err().to_string();
+        assert!(text.contains("must be the path") && !text.contains("12345"), "{text}");
+
+        let mut config = NodeConfig::for_dir("x").secret_file("cluster.secret");
+        config.etcd.cert_file = Some("etcd.pem".into());
+        config.etcd.key_file = Some("etcd.key".into());
+        assert!(config.check().unwrap_err().to_string().contains("etcd.trusted_ca_file is required"));
     }
 
     #[cfg(feature = "server")]

@@ -126,6 +126,11 @@ impl Others {
 
     /// Asks every known node and caller for its report, and then the members that those reports add.
     pub(crate) async fn survey(&mut self, callers: Vec<Hello>, asks_itself: bool) -> Survey {
+        // A node can wait here, before it has a port, until its secret or its certificate is corrected.
+        #[cfg(feature = "server")]
+        if let Some(tls) = &self.connector.tls {
+            tls.reload_if_due().await;
+        }
         self.add(callers.iter().map(|caller| caller.address.clone()));
         let mut seen = Survey { callers, ..Survey::default() };
         for node in self.router.iter().flat_map(|router| router.reach_all(self.config.presumed_id())) {
