@@ -12,7 +12,7 @@ import { once } from "node:events";
 import { mkdtemp, rm } from "node:fs/promises";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { join, resolve } from "node:path";
 import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
@@ -23,7 +23,7 @@ import { Lock, Lost } from "./lock.js";
 const WRITERS = 4;
 const WRITES = 100;
 const run = promisify(execFile);
-const program = process.argv[2];
+const program = resolve(process.argv[2]);
 
 async function main(): Promise<void> {
   const [client, unused] = await withCluster(async (endpoints) => {
@@ -44,8 +44,30 @@ async function main(): Promise<void> {
   await rejects(client.get("k"), Unavailable);
   await rejects(unused.put("k", "v"), Unavailable);
   await Promise.all([client.close().catch(() => {}), unused.close()]);
+  await checkSecret();
   await withCluster(checkApp, join(program, "../chaos-bank"));
   console.log(`${WRITERS * WRITES} writes across kill -9 of the leader: each applied once, each watched once and in order`);
+}
+
+/** A node with a secret serves only a client with a certificate from it. */
+async function checkSecret(): Promise<void> {
+  const cwd = await mkdtemp(join(tmpdir(), "d-engine-node-"));
+  const [ca, cert, key] = ["nodes-ca.pem", "client.pem", "client.key"].map((name) => join(cwd, name));
+  const endpoint = `127.0.0.1:${await freePorts(1)}`;
+  await run(program, ["certs", "secret", "secret"], { cwd });
+  await run(program, ["certs", "client", ".", "--secret-file", "secret"], { cwd });
+  const serve = ["serve", "--data", "data", "--listen", endpoint, "--secret-file", "secret"];
+  const node = spawn(program, serve, { cwd, stdio: ["ignore", "ignore", "inherit"] });
+  const exited = once(node, "exit");
+  try {
+    await checkQuickstart(endpoint, { D_ENGINE_TLS_CA: ca, D_ENGINE_TLS_CERT: cert, D_ENGINE_TLS_KEY: key });
+    await rejects(new Client(endpoint, 20_000, { ca }).put("k", "v"), /requires a client certificate/);
+    await rejects(new Client(endpoint).get("colour"), /requires the cluster's secret/);
+  } finally {
+    node.kill();
+    await exited;
+    await rm(cwd, { recursive: true });
+  }
 }
 
 async function checkApp(endpoints: string): Promise<void> {
@@ -171,9 +193,9 @@ async function checkLargeIds(client: Client, endpoints: string): Promise<void> {
   equal(await client.get("exact"), undefined);
 }
 
-async function checkQuickstart(endpoints: string): Promise<void> {
+async function checkQuickstart(endpoints: string, variables: NodeJS.ProcessEnv = {}): Promise<void> {
   const quickstart = fileURLToPath(new URL("quickstart.js", import.meta.url));
-  const environment = { ...process.env, D_ENGINE_ENDPOINTS: endpoints };
+  const environment = { ...process.env, ...variables, D_ENGINE_ENDPOINTS: endpoints };
   const { stdout } = await run(process.execPath, [quickstart], { env: environment });
   match(stdout, /^colour is green\nwritten with fencing token \d+\nrevision \d+ sets user\/1\n$/);
 }

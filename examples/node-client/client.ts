@@ -5,7 +5,10 @@
  * because its answer never came, is applied once. Any number of calls may be under way at once.
  */
 
+import { readFileSync } from "node:fs";
+import { isIP } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
+import { checkServerIdentity, createSecureContext, type SecureContext } from "node:tls";
 import { fileURLToPath } from "node:url";
 
 import * as grpc from "@grpc/grpc-js";
@@ -135,10 +138,38 @@ export function detailOf(error: unknown): ErrorDetail | undefined {
   return found && v1.ErrorDetail.deserialize(found.value);
 }
 
+/** Paths of PEM files. Without any, the client connects in plaintext. */
+export interface Tls {
+  /** The CA of the nodes' certificates. */
+  ca?: string;
+  /** The client's certificate, if the nodes require one. */
+  cert?: string;
+  /** Its private key. */
+  key?: string;
+}
+
+function secureContext({ ca, cert, key }: Tls): SecureContext | undefined {
+  if ((cert || key) && !(ca && cert && key)) throw new Error("a client certificate requires its key, and the CA of the nodes");
+  const read = (path?: string) => (path ? readFileSync(path) : undefined);
+  return ca ? createSecureContext({ ca: read(ca), cert: read(cert), key: read(key) }) : undefined;
+}
+
+function connect(address: string, context?: SecureContext): grpc.Client {
+  if (!context) return new grpc.Client(address, grpc.credentials.createInsecure(), options);
+  // gRPC sends the host as the TLS server name, and recent versions of Node.js reject an IP address there. So send a placeholder,
+  // and verify the certificate against the real host.
+  const host = address.replace(/:\d+$/, "").replace(/^\[|\]$/g, "");
+  const credentials = grpc.credentials.createFromSecureContext(context, {
+    checkServerIdentity: (_, certificate) => checkServerIdentity(host, certificate),
+  });
+  return new grpc.Client(address, credentials, { ...options, "grpc.ssl_target_name_override": isIP(host) ? "d-engine" : host });
+}
+
 type Method<Request, Answer> = MethodDefinition<Request, any, any, Answer>;
 
 export class Client {
   readonly #endpoints: string[];
+  readonly #context?: SecureContext;
   readonly #channels = new Map<string, grpc.Client>();
   #preferred: string;
   #session?: Promise<Session>;
@@ -147,11 +178,13 @@ export class Client {
   constructor(
     endpoints: string | string[],
     public timeout = 20_000,
+    tls: Tls = {},
   ) {
     const listed = typeof endpoints === "string" ? endpoints.split(",") : endpoints;
     this.#endpoints = listed.map((endpoint) => endpoint.trim()).filter((endpoint) => endpoint !== "");
     if (this.#endpoints.length === 0) throw new Error("a client needs the address of at least one node, such as 127.0.0.1:9081");
     this.#preferred = this.#endpoints[0];
+    this.#context = secureContext(tls);
   }
 
   /** Ends the session and all connections. */
@@ -385,7 +418,7 @@ export class Client {
   #channel(address: string): grpc.Client {
     let channel = this.#channels.get(address);
     if (!channel) {
-      channel = new grpc.Client(address, grpc.credentials.createInsecure(), options);
+      channel = connect(address, this.#context);
       this.#channels.set(address, channel);
     }
     return channel;

@@ -1,7 +1,9 @@
 import { Client, prefix } from "./client.js";
 import { Lock } from "./lock.js";
 
-const client = new Client(process.env.D_ENGINE_ENDPOINTS ?? "127.0.0.1:9081,127.0.0.1:9082,127.0.0.1:9083");
+const endpoints = process.env.D_ENGINE_ENDPOINTS ?? "127.0.0.1:9081,127.0.0.1:9082,127.0.0.1:9083";
+const tls = { ca: process.env.D_ENGINE_TLS_CA, cert: process.env.D_ENGINE_TLS_CERT, key: process.env.D_ENGINE_TLS_KEY };
+const client = new Client(endpoints, 20_000, tls);
 
 await client.put("colour", "blue");
 // Only if it is still blue.
