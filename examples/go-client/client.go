@@ -78,6 +78,7 @@ func Prefix(start string) (from, to []byte) {
 // Client calls a cluster.
 type Client struct {
 	endpoints []string
+	transport grpc.DialOption
 	mutex     sync.Mutex
 	preferred string
 	channels  map[string]*grpc.ClientConn
@@ -87,7 +88,16 @@ type Client struct {
 
 // New takes "host:port" of some nodes, or of all, with commas between them. Nothing is sent before the first call.
 func New(endpoints string) (*Client, error) {
-	client := &Client{channels: map[string]*grpc.ClientConn{}}
+	return NewWithTLS(endpoints, TLS{})
+}
+
+// NewWithTLS is New for a cluster with TLS.
+func NewWithTLS(endpoints string, files TLS) (*Client, error) {
+	transport, err := files.dialOption()
+	if err != nil {
+		return nil, err
+	}
+	client := &Client{transport: transport, channels: map[string]*grpc.ClientConn{}}
 	for _, endpoint := range strings.Split(endpoints, ",") {
 		if endpoint = strings.TrimSpace(endpoint); endpoint != "" {
 			client.endpoints = append(client.endpoints, endpoint)
@@ -322,7 +332,7 @@ func (c *Client) channel(address string) (*grpc.ClientConn, error) {
 	// A node that was down is tried again soon.
 	again := backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 500 * time.Millisecond}
 	channel, err := grpc.Dial(address,
-		grpc.WithInsecure(),
+		c.transport,
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: again, MinConnectTimeout: time.Second}),
 		// Notices a host that has disappeared, also while a watch is quiet.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),

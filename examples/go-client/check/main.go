@@ -46,6 +46,7 @@ func main() {
 		os.Exit(1)
 	}
 	checkErrorsWithoutCluster()
+	checkSecret()
 	done(withCluster(filepath.Join(filepath.Dir(program), "chaos-bank"), checkApp))
 	fmt.Printf("%d writes across kill -9 of the leader: each applied once, each watched once and in order\n", writers*writes)
 }
@@ -60,6 +61,34 @@ func check(endpoints string) error {
 	done(other.Close(ctx))
 	used, unused = one, must(client.New(endpoints))
 	return nil
+}
+
+// checkSecret: a node with a secret serves only a client with a certificate from it.
+func checkSecret() {
+	directory := must(os.MkdirTemp("", "d-engine-go-"))
+	defer os.RemoveAll(directory)
+	at := func(name string) string { return filepath.Join(directory, name) }
+	command := func(arguments ...string) *exec.Cmd {
+		command := exec.Command(program, arguments...)
+		command.Stderr = os.Stderr
+		return command
+	}
+	done(command("certs", "secret", at("secret")).Run())
+	done(command("certs", "client", directory, "--secret-file", at("secret")).Run())
+	endpoint := fmt.Sprint("127.0.0.1:", freePorts(1))
+	node := command("serve", "--data", at("data"), "--listen", endpoint, "--secret-file", at("secret"))
+	done(node.Start())
+	defer func() {
+		node.Process.Signal(syscall.SIGTERM)
+		node.Wait()
+	}()
+
+	ca := at("nodes-ca.pem")
+	checkQuickstart(endpoint, "D_ENGINE_TLS_CA="+ca, "D_ENGINE_TLS_CERT="+at("client.pem"), "D_ENGINE_TLS_KEY="+at("client.key"))
+	_, err := must(client.NewWithTLS(endpoint, client.TLS{CA: ca})).Put(ctx, []byte("k"), []byte("v"))
+	insist(strings.Contains(fmt.Sprint(err), "requires a client certificate"), fmt.Sprint("without a certificate: ", err))
+	_, err = must(client.New(endpoint)).Get(ctx, []byte("colour"))
+	insist(strings.Contains(fmt.Sprint(err), "requires the cluster's secret"), fmt.Sprint("without TLS: ", err))
 }
 
 func checkApp(endpoints string) error {
@@ -212,9 +241,9 @@ func checkRefusals(one *client.Client) {
 	insist(errors.Is(err, client.ErrCompacted), fmt.Sprint("a watch of what is not kept: ", err))
 }
 
-func checkQuickstart(endpoints string) {
+func checkQuickstart(endpoints string, variables ...string) {
 	quickstart := exec.Command(os.Args[2])
-	quickstart.Env = append(os.Environ(), "D_ENGINE_ENDPOINTS="+endpoints)
+	quickstart.Env = append(append(os.Environ(), variables...), "D_ENGINE_ENDPOINTS="+endpoints)
 	quickstart.Stderr = os.Stderr
 	output := string(must(quickstart.Output()))
 	expected := regexp.MustCompile(`^colour is green\nwritten with fencing token \d+\nrevision \d+ sets user/1\n$`)

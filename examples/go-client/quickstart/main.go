@@ -21,7 +21,11 @@ func main() {
 }
 
 func run(ctx context.Context, endpoints string) error {
-	cluster, err := client.New(endpoints)
+	cluster, err := client.NewWithTLS(endpoints, client.TLS{
+		CA:   os.Getenv("D_ENGINE_TLS_CA"),
+		Cert: os.Getenv("D_ENGINE_TLS_CERT"),
+		Key:  os.Getenv("D_ENGINE_TLS_KEY"),
+	})
 	if err != nil {
 		return err
 	}
