@@ -41,7 +41,7 @@ def main() -> None:
         check_lock(client, other)
         other.close()
     check_errors_without_cluster(client, Client(endpoints))
-    check_tls_and_token(program)
+    check_secret_and_token(program)
     with cluster(program.with_name("chaos-bank")) as endpoints:
         check_app(Client(endpoints))
     check_custom_commands(program.with_name("chaos-counter"))
@@ -99,32 +99,41 @@ def check_errors_without_cluster(used: Client, new: Client) -> None:
             pass
 
 
-def check_tls_and_token(program: pathlib.Path) -> None:
-    """The same program on a cluster with TLS and access control, which refuses it without its options."""
-    variables: dict[str, str] = {}
-    with cluster(program, "--nodes", "1", "--tls", variables=variables) as endpoints:
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("D_ENGINE")}
-        command = [str(program), "access", "on"]
-        turned = subprocess.run(command, env=environment | variables, stdout=subprocess.PIPE, text=True, check=True)
-        quickstart = [sys.executable, str(pathlib.Path(__file__).with_name("quickstart.py")), "--endpoints", endpoints]
-        with tempfile.NamedTemporaryFile("w") as token:
-            token.write(turned.stdout)
-            token.flush()
-            files = ("--ca", "TLS_CA"), ("--cert", "TLS_CERT"), ("--key", "TLS_KEY")
-            tls = [part for option, name in files for part in (option, variables[f"D_ENGINE_{name}"])]
-            subprocess.run([*quickstart, *tls, "--token-file", token.name], env=environment, check=True)
-        refused = subprocess.run([*quickstart, *tls], env=environment, stderr=subprocess.PIPE, text=True)
-        assert refused.returncode != 0 and "the request has no token" in refused.stderr, refused
+def check_secret_and_token(program: pathlib.Path) -> None:
+    """A node with a secret serves only a client with a certificate from it. With access control, it also requires a token."""
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("D_ENGINE")}
+    endpoint = f"127.0.0.1:{free_ports(1)}"
+    with tempfile.TemporaryDirectory() as directory:
+
+        def run(*arguments: str) -> bytes:
+            return subprocess.check_output([program, *arguments], cwd=directory, env=environment)
+
+        secret = ("--secret-file", "secret")
+        run("certs", "secret", "secret")
+        run("certs", "client", ".", *secret)
+        ca, cert, key, token = (f"{directory}/{name}" for name in ("nodes-ca.pem", "client.pem", "client.key", "token"))
+        tls = ("--ca", ca, "--cert", cert, "--key", key)
+        serve = [str(program), "serve", "--data", "data", "--listen", endpoint, *secret]
+        node = subprocess.Popen(serve, cwd=directory, env=environment, stdout=subprocess.DEVNULL)
+        try:
+            check_quickstart(endpoint, *tls)
+            assert "requires a client certificate" in refusal(lambda: Client(endpoint, ca=ca).put(b"k", b"v")).why
+            assert "requires the cluster's secret" in refusal(lambda: Client(endpoint).get(b"colour")).why
+
+            pathlib.Path(token).write_bytes(run("access", "on", "--endpoints", endpoint, *secret))
+            check_quickstart(endpoint, *tls, "--token-file", token)
+            assert "has no token" in refusal(lambda: Client(endpoint, ca=ca, cert=cert, key=key).get(b"colour")).why
+        finally:
+            node.terminate()
+            node.wait(timeout=30)
 
 
 @contextmanager
-def cluster(
-    program: pathlib.Path, *options: str, variables: dict[str, str] | None = None, settings: dict[str, str] | None = None
-) -> Iterator[str]:
-    """Nodes for as long as the block runs, three by default; nothing of them stays. `variables` gets those that commands need."""
-    variables = {} if variables is None else variables
+def cluster(program: pathlib.Path, settings: dict[str, str] | None = None) -> Iterator[str]:
+    """Three nodes for as long as the block runs; nothing of them stays."""
+    variables: dict[str, str] = {}
     with tempfile.TemporaryDirectory() as directory:
-        command = [str(program), "up", "--data", f"{directory}/cluster", "--port", str(free_ports(3)), *options]
+        command = [str(program), "up", "--data", f"{directory}/cluster", "--port", str(free_ports(3))]
         up = subprocess.Popen(command, env=os.environ | (settings or {}), stdout=subprocess.PIPE, text=True)
         assert up.stdout
         try:
@@ -221,10 +230,10 @@ def refusal(call: object) -> error_pb2.ErrorDetail.Rejected:
     sys.exit("a wrong request was carried out")
 
 
-def check_quickstart(endpoints: str) -> None:
+def check_quickstart(endpoints: str, *options: str) -> None:
     program = pathlib.Path(__file__).with_name("quickstart.py")
     environment = {**os.environ, "D_ENGINE_ENDPOINTS": endpoints}
-    done = subprocess.run([sys.executable, program], env=environment, stdout=subprocess.PIPE, text=True, check=True)
+    done = subprocess.run([sys.executable, program, *options], env=environment, stdout=subprocess.PIPE, text=True, check=True)
     assert re.fullmatch(r"colour is green\nwritten with fencing token \d+\nrevision \d+ sets user/1\n", done.stdout), done
 
 
