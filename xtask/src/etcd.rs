@@ -137,14 +137,16 @@ fn check_machine() -> Result<(), String> {
         return Err("the suites need Linux, and root or the right to make user namespaces".to_owned());
     }
     if !has_programs() {
-        return Err("the suites require etcd 3.5, etcdctl, protoc, ip and pgrep; run .ci/install clients".to_owned());
+        return Err(
+            "the suites require etcd 3.5, etcdctl, protoc, openssl, ip and pgrep; run .ci/install clients".to_owned()
+        );
     }
     Ok(())
 }
 
 fn has_programs() -> bool {
-    let probe =
-        "etcd --version | grep -F 'Version: 3.5.'; for tool in etcdctl protoc ip pgrep; do command -v $tool; done";
+    let probe = "etcd --version | grep -F 'Version: 3.5.'
+for tool in etcdctl protoc openssl ip pgrep; do command -v $tool; done";
     succeeds(Command::new("sh").args(["-ec", probe]).env("PATH", path()))
 }
 

@@ -13,6 +13,7 @@ shift 3
 
 ip link set lo up
 export TMPDIR=$logs/data ETCDCTL_API=3 ENDPOINTS=127.0.0.1:2379,127.0.0.1:2479,127.0.0.1:2579
+export SERVER=$server PROGRAM=$program
 mkdir "$TMPDIR"
 # In memory, so that a slow disk fails no test. On ramfs etcd cannot reserve its 128 MB for each node.
 mount -t "$([ "$server" = etcd ] && echo ramfs || echo tmpfs)" data "$TMPDIR"

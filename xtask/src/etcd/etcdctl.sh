@@ -282,4 +282,36 @@ get a -w json
 END
 }
 
+# Starts a server that requires client certificates: d-engine with a secret, or etcd with one self-signed certificate for both sides.
+serve_secured() {
+    if [ "$SERVER" = etcd ]; then
+        openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=etcd -addext subjectAltName=IP:127.0.0.1 -out client.pem -keyout client.key
+        cp client.pem nodes-ca.pem
+        "$PROGRAM" --data-dir secured --listen-peer-urls http://127.0.0.1:2780 \
+            --listen-client-urls "https://$1" --advertise-client-urls "https://$1" \
+            --cert-file client.pem --key-file client.key --client-cert-auth --trusted-ca-file nodes-ca.pem &
+    else
+        "$PROGRAM" certs secret secret
+        "$PROGRAM" certs client . --secret-file secret
+        "$PROGRAM" serve --data secured --listen 127.0.0.1:2780 --etcd-listen "$1" --secret-file secret &
+    fi
+}
+
+# Only the exit code: d-engine explains a refusal, whereas etcd drops the connection and etcdctl retries until its timeout.
+quietly() { env -u ETCDCTL_COMMAND_TIMEOUT etcdctl --command-timeout=3s "$@" >/dev/null 2>&1; }
+
+# shellcheck disable=SC2086
+certificates() {
+    local address=127.0.0.1:2779
+    local tls="--endpoints https://$address --cacert nodes-ca.pem" certificate="--cert client.pem --key client.key"
+    serve_secured $address >../secured.log 2>&1
+    etcdctl endpoint health $tls $certificate >>../secured.log 2>&1
+    each <<'END'
+put a 1 $tls $certificate
+quietly put a 2 $tls
+quietly put a 3 --endpoints http://$address
+get a $tls $certificate
+END
+}
+
 for section in "$@"; do "$section"; done

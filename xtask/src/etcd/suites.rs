@@ -32,7 +32,7 @@ const ETCDCTL: Suite = Suite {
     source: "apt",
     install: "",
     run: r#"bash "$SCRIPTS/etcdctl.sh" "$@""#,
-    parts: &[&["keys", "transactions", "watches", "leases", "locks"], &["cluster", "access"]],
+    parts: &[&["keys", "transactions", "watches", "leases", "locks"], &["cluster", "access", "certificates"]],
     token_ttl_seconds: 300,
     parse: outcomes::transcript,
     left: &[],
