@@ -157,7 +157,7 @@ impl super::NodeConfig {
             let (before_port, _) = address.rsplit_once(':')?;
             Some(before_port.rsplit('/').next()?.trim_matches(['[', ']']).to_owned())
         };
-        addresses.filter_map(host).collect()
+        addresses.filter_map(host).filter(|host| !host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())).collect()
     }
 }
 
@@ -227,6 +227,7 @@ mod tests {
     fn a_certificate_from_a_secret_lists_the_hosts_of_both_ports() {
         let mut config = NodeConfig::for_dir("x").listen("[fd00::1]:9081").advertise("node1.example:9081");
         config.etcd.advertise = Some("https://etcd.example:2379, https://[fd00::2]:2379".to_owned());
+        config.etcd.listen = Some("0.0.0.0:2379".to_owned());
         assert_eq!(config.hosts(), ["node1.example", "etcd.example", "fd00::2", "fd00::1"]);
     }
 

@@ -21,7 +21,8 @@ use crate::wire::pipeline_frame::is_framed;
 
 /// Time for the first bytes. In every protocol, the side that dials sends first.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(10);
-const NEEDS_SECRET: &str = "this node requires the cluster's secret; pass --secret-file or set D_ENGINE_SECRET";
+const NEEDS_SECRET: &str = "this node requires the cluster's secret; pass --secret-file or set D_ENGINE_SECRET. \
+    A client in another language needs the files from `d-engine certs client`";
 /// Starts every HTTP/2 connection, and no HTTP/1.1 request.
 const HTTP2: &[u8] = b"PRI ";
 /// The length of the whole HTTP/2 preface.
