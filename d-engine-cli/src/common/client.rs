@@ -176,7 +176,7 @@ impl ClientArguments {
             ("tls-crl", &self.tls_crl),
         ];
         let tls = tls.into_iter().filter_map(|(flag, path)| {
-            let path = path.as_ref()?;
+            let path = path.as_ref().filter(|_| !command.contains(&format!(" --{flag} ")))?;
             let variable = format!("D_ENGINE_{}", flag.replace('-', "_").to_uppercase());
             is_flag(&variable, path).then(|| format!(" --{flag} {}", path.display()))
         });
@@ -227,5 +227,7 @@ mod tests {
         let client = ClientArguments { tls_ca: Some("ca.pem".into()), ..client };
         let suggested = client.with_endpoints("d-engine status".to_owned());
         assert_eq!(suggested, "d-engine status --endpoints h:1 --tls-ca ca.pem");
+        let suggested = client.with_endpoints("d-engine status --tls-ca FILE".to_owned());
+        assert_eq!(suggested, "d-engine status --tls-ca FILE --endpoints h:1");
     }
 }
