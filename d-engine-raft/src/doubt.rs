@@ -1,23 +1,33 @@
-//! A log in doubt: its damaged tail was discarded at startup, and may have held acknowledged entries.
+//! A log in doubt: it may lack acknowledged entries, because its damaged tail was discarded or its directory is a copy.
 //!
 //! The node then judges candidates by a *floor* as well as by its last entry, and does not campaign. Reports from other
-//! nodes lower the floor, and the doubt ends once the durable log reaches it. `DESIGN.md` has the safety argument.
+//! nodes lower the floor, and the doubt ends once the durable log reaches it. A copy may also have forgotten terms and votes, so it
+//! stays silent until it has found a bound for them. `DESIGN.md` has the safety argument.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use d_engine_core::LogId;
+use bytes::Bytes;
+use d_engine_core::{EntryKind, LogId};
 
 use crate::progress::Progress;
 use crate::raft::{Raft, RoleState};
 use crate::status::Bad;
-use crate::{Action, Body, DoubtStatus, LastEntry, Mutant, NodeId, Witness};
+use crate::{Action, Append, Body, DoubtStatus, LastEntry, Mutant, NodeId, Witness};
+
+/// The term of a doubt that has no bound yet. It is above every real one, and so is the floor.
+const UNKNOWN_TERM: u64 = u64::MAX;
 
 /// The state of a node whose log is in doubt.
 #[derive(Debug, Clone)]
 pub(crate) struct Doubt {
-    /// The node's term at startup. No lost entry has a higher one.
+    /// No lost entry has a higher term, and neither has a forgotten vote that can still count.
     term: u64,
+    is_copy: bool,
+    /// While the term is unknown: the latest sender of an append, which may be missing from the copy's configuration.
+    caller: Option<NodeId>,
+    /// While the term is unknown: the term and the last index in the first report of the latest leader.
+    reported_by_leader: Option<LogId>,
     /// A log that ends at or after this entry holds every committed entry that this node may have lost.
     floor: LogId,
     /// Distinguishes responses from those to an earlier run.
@@ -33,14 +43,46 @@ impl Raft {
         if !matches!(self.role, RoleState::Follower) || self.config.breaks(Mutant::DamagedTailIsTorn) {
             return self.actions.push_back(Action::ClearDoubt);
         }
+        self.begin_doubt(self.term, false);
+    }
+
+    pub(crate) fn on_copy(&mut self) {
+        if !self.identity.formed || self.config.breaks(Mutant::CopyIsTrusted) {
+            return self.actions.push_back(Action::ClearDoubt);
+        }
+        let term = if self.config.breaks(Mutant::CopyKnowsItsTerm) { self.term } else { UNKNOWN_TERM };
+        self.begin_doubt(term, true);
+    }
+
+    fn begin_doubt(&mut self, term: u64, is_copy: bool) {
         self.doubt = Some(Box::new(Doubt {
-            term: self.term,
-            floor: LogId::new(self.term, u64::MAX),
+            term,
+            is_copy,
+            caller: None,
+            reported_by_leader: None,
+            floor: LogId::new(term, u64::MAX),
             nonce: self.pre_vote_round,
             ask_at: self.now,
             reports: BTreeMap::new(),
         }));
         self.weigh_reports();
+    }
+
+    /// Whether this node may have promised to ignore the current leader, and so must follow none.
+    pub(crate) fn may_have_forgotten_terms(&self) -> bool {
+        self.doubt.as_ref().is_some_and(|doubt| doubt.term == UNKNOWN_TERM)
+    }
+
+    /// Takes the term as the bound once its leader has committed a new entry without this node. No earlier election can then succeed.
+    pub(crate) fn learn_term_from(&mut self, leader: NodeId, append: &Append) {
+        let Some(doubt) = self.doubt.as_mut().filter(|doubt| doubt.term == UNKNOWN_TERM) else { return };
+        doubt.caller = Some(leader);
+        let is_proven =
+            |reported: &LogId| append.commit > reported.index || self.config.breaks(Mutant::CopyTrustsAnyLeader);
+        if let Some(reported) = doubt.reported_by_leader.filter(|it| it.term == self.term).filter(is_proven) {
+            doubt.term = self.term;
+            doubt.floor = LogId::new(self.term, reported.index + 1);
+        }
     }
 
     /// Whether a candidate whose log ends at `last` has every committed entry that this node may have lost.
@@ -51,6 +93,10 @@ impl Raft {
     /// Ends the doubt once the durable log has reached the floor.
     pub(crate) fn maybe_end_doubt(&mut self) {
         let Some(doubt) = &self.doubt else { return };
+        // A copy's next start trusts the stored term.
+        if doubt.is_copy && !self.writes.is_hard_state_durable() {
+            return;
+        }
         let is_contacted = self.leader.is_some() && self.config.breaks(Mutant::ContactEndsDoubt);
         if is_contacted || self.log.id_at(self.writes.persisted_index()).is_some_and(|last| last >= doubt.floor) {
             self.doubt = None;
@@ -63,7 +109,12 @@ impl Raft {
         let Some(doubt) = self.doubt.as_mut().filter(|doubt| doubt.ask_at <= self.now) else { return };
         doubt.ask_at = self.now + self.config.heartbeat_interval;
         let (nonce, doubt_term) = (doubt.nonce, doubt.term);
-        for to in self.leader.map_or_else(|| self.needed_reports().into_keys().collect(), |leader| vec![leader]) {
+        let caller = doubt.caller.filter(|_| doubt_term == UNKNOWN_TERM);
+        let asked: BTreeSet<NodeId> = match self.leader {
+            Some(leader) => [leader].into(),
+            None => self.needed_reports().into_keys().chain(caller).collect(),
+        };
+        for to in asked {
             self.send(to, Body::LastEntryRequest { nonce, doubt_term });
         }
     }
@@ -93,6 +144,16 @@ impl Raft {
             let (witnesses, may_lead) = (self.witnesses(doubt_term).into_values().collect(), self.may_be_voter());
             self.send(from, Body::LastEntry(LastEntry { nonce, last, is_leader, witnesses, may_lead }));
         }
+        // An idle leader would never commit the entry that a copy waits for.
+        if let RoleState::Leader(leader) = &self.role
+            && leader.peers.get(&from).is_some_and(|progress| progress.incarnation == incarnation)
+            && doubt_term == UNKNOWN_TERM
+            && self.commit == last.index
+            && self.full.is_none()
+            && !self.is_handing_over()
+        {
+            self.append_own(EntryKind::Noop, Bytes::new());
+        }
     }
 
     pub(crate) fn on_last_entry(&mut self, from: NodeId, incarnation: u128, term: u64, report: LastEntry) {
@@ -105,6 +166,9 @@ impl Raft {
         // The lost entries may include the configuration that added the leader.
         if report.is_leader && term == doubt.term && (is_member || self.leader == Some(from)) {
             doubt.floor = doubt.floor.min(report.last);
+        }
+        if report.is_leader && doubt.term == UNKNOWN_TERM && doubt.reported_by_leader.is_none_or(|it| it.term < term) {
+            doubt.reported_by_leader = Some(LogId::new(term, report.last.index));
         }
         if is_member && doubt.reports.get(&from).is_none_or(|(earlier, _)| *earlier <= term) {
             doubt.reports.insert(from, (term, report));
@@ -119,11 +183,17 @@ impl Raft {
         let Some(doubt) = &mut self.doubt else { return };
         let reports: Option<Vec<_>> = needed.keys().map(|node| doubt.reports.get(node)).collect();
         let Some(reports) = reports else { return };
+        // Every candidate that this node has voted for, and every leader that it has followed, has reported at least that term.
+        if doubt.term == UNKNOWN_TERM {
+            doubt.term = self.term;
+            doubt.floor = LogId::new(self.term, u64::MAX);
+        }
         // Until a node has left the term of the doubt, it can still help to commit a lost entry.
         if reports.iter().all(|(term, _)| *term > doubt.term) {
             let best = doubt.reports.values().map(|(_, report)| report.last).fold(own, LogId::max);
-            // A sole voter commits alone, so an entry that no other node has may still have been acknowledged.
-            if is_sole_voter && best == own {
+            // A sole voter commits alone, so an entry that no other node has may still have been acknowledged. A copy
+            // cannot tell, and must be able to move.
+            if is_sole_voter && best == own && !doubt.is_copy {
                 return;
             }
             let best = if self.config.breaks(Mutant::AnyReportsEndDoubt) { own } else { best };
@@ -175,7 +245,12 @@ impl Raft {
         let needed = self.needed_reports();
         let waiting_for: Vec<_> = needed.keys().copied().filter(|node| !doubt.reports.contains_key(node)).collect();
         let stranded_on = doubt.stranded_on(self.log.last()).filter(|_| waiting_for.is_empty());
-        Some(DoubtStatus { waiting_for, witnesses: needed.into_values().collect(), stranded_on })
+        Some(DoubtStatus {
+            is_copy: doubt.is_copy,
+            waiting_for,
+            witnesses: needed.into_values().collect(),
+            stranded_on,
+        })
     }
 }
 

@@ -23,6 +23,10 @@ impl Raft {
         if let Some(conflict) = self.conflict_with_append(&append) {
             return self.stop_as_ahead(from, term, &conflict);
         }
+        self.learn_term_from(from, &append);
+        if self.may_have_forgotten_terms() {
+            return;
+        }
         self.hear_leader(from);
         self.announced_commit = self.announced_commit.max(append.commit);
         self.leader_session = session;

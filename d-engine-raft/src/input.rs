@@ -157,6 +157,11 @@ pub enum Input {
     /// The log discarded a damaged tail, which may have held acknowledged entries. This must be the first input after
     /// every start, until [`Action::ClearDoubt`](crate::Action::ClearDoubt) is performed.
     LogInDoubt,
+    /// The data directory is a copy, so it may have forgotten entries, terms and votes. This takes the place of
+    /// [`LogInDoubt`](Input::LogInDoubt) at every start, until [`Status::doubt`](crate::Status::doubt) has ended.
+    ///
+    /// It has no effect on a directory that is not formed. The runtime must give such a copy a new incarnation.
+    Copy,
     /// Purge entries that were kept for followers. A follower that needs entry `last` then gets a snapshot instead.
     ///
     /// This is like [`Input::PurgeDamaged`], but it respects the hold.

@@ -105,7 +105,7 @@ pub enum Body {
     LastEntryRequest {
         /// A random number chosen at startup, echoed in the response.
         nonce: u64,
-        /// The sender's term at startup. No lost entry has a higher one.
+        /// No lost entry has a higher term. It is `u64::MAX` while a copy knows no such term.
         doubt_term: u64,
     },
     /// The response to [`Body::LastEntryRequest`]. Its term is durable.

@@ -152,6 +152,12 @@ pub enum Mutant {
     ContactEndsDoubt,
     /// The doubt about a log ends once every voter has reported, even if one has a longer log.
     AnyReportsEndDoubt,
+    /// A node that starts on an older copy of its directory votes as if it had forgotten nothing.
+    CopyIsTrusted,
+    /// A copy assumes that its stored term is the latest one that it has known.
+    CopyKnowsItsTerm,
+    /// A copy follows a leader that has committed nothing without it.
+    CopyTrustsAnyLeader,
     /// A leader with a full disk hands over although too few voters can store a vote.
     FullLeaderHandsOverWithoutQuorum,
     /// A node does not compare its leader's lineage with its own.

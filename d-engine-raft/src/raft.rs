@@ -225,6 +225,7 @@ impl Raft {
             Input::Receiving { from } => self.on_receiving(from),
             Input::Timeout => self.on_timeout(),
             Input::LogInDoubt => self.on_log_in_doubt(),
+            Input::Copy => self.on_copy(),
             Input::RecordedLineage(recorded) => self.on_recorded_lineage(&recorded),
             Input::Committed { at } => self.on_committed(at),
         }

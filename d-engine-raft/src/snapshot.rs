@@ -36,6 +36,7 @@ impl Raft {
         if is_stranger
             || is_absurd
             || term < self.term
+            || self.may_have_forgotten_terms()
             || self.leader.is_some_and(|leader| leader != from) && term == self.term
         {
             self.actions.push_back(Action::Snapshot(SnapshotTask::Discard { last_included }));

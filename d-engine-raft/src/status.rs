@@ -87,6 +87,8 @@ impl Status {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DoubtStatus {
+    /// The cause is that the data directory is [a copy](crate::Input::Copy).
+    pub is_copy: bool,
     /// The nodes that have not reported their last entry. A leader can end the doubt without them.
     pub waiting_for: Vec<NodeId>,
     /// Every node whose report is required. The runtime must connect to them even if they are not in the membership.
