@@ -11,7 +11,9 @@ impl Raft {
         let (session, round) = (append.session, append.round);
         let reply = |outcome| Body::AppendReply(AppendReply { session, round, outcome });
         if term < self.term && !self.config.breaks(Mutant::AcceptStaleTerm) {
-            return self.send(from, reply(AppendOutcome::Stale));
+            // The sender may lead this node's term by now, and would take the echo for a round of that term.
+            return self
+                .send(from, Body::AppendReply(AppendReply { session, round: 0, outcome: AppendOutcome::Stale }));
         }
         if self.leader.is_some_and(|leader| leader != from) {
             return self.bad_message(Bad::RivalLeader);

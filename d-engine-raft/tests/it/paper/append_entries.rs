@@ -1,7 +1,7 @@
 //! Figure 2, "AppendEntries RPC", receiver's side, and idempotence (§3.5, §3.7).
 
 use super::node::{Node, append, id, millis};
-use d_engine_raft::{AppendOutcome, Role};
+use d_engine_raft::{Append, AppendOutcome, Body, Role};
 
 const fn accepted(matched: u64) -> AppendOutcome {
     AppendOutcome::Accepted { matched }
@@ -15,6 +15,14 @@ fn entries_of_an_older_term_are_refused_and_the_sender_learns_the_newer_one() {
     assert_eq!((out.outcomes(), out.terms()), (vec![AppendOutcome::Stale], vec![3]));
     assert_eq!((node.status().last, node.status().commit, node.status().leader), (id(3, 3), 0, None));
     assert!(out.writes().is_empty());
+}
+
+/// §6.4: the sender may lead the newer term by now, and numbers its rounds from the start again.
+#[test]
+fn the_refusal_of_an_older_term_confirms_no_round() {
+    let mut node = Node::with_log(3, &[1, 3]);
+    let out = node.append(2, 2, Append { round: 5, ..append(id(3, 3), &[], 3) });
+    assert!(matches!(out.messages()[..], [(2, Body::AppendReply(reply))] if reply.round == 0));
 }
 
 /// Figure 2, AppendEntries 2: reply false if the log has no entry at prevLogIndex.
