@@ -121,8 +121,8 @@ fn summarise(report: &Report, progress: &Progress) {
         total.installed
     );
     println!(
-        "{} purges of damaged entries, {} repairs from a peer, {} rejoins",
-        total.damage_purges, total.repaired, total.rejoined
+        "{} purges of damaged entries, {} repairs from a peer, {} rejoins, {} returns from a copy",
+        total.damage_purges, total.repaired, total.rejoined, total.copies
     );
     println!("longest until settled: {:.3} s, seed {}", total.settled_after.as_secs_f64(), report.slowest_seed);
     println!("faults: {}", total.faults);

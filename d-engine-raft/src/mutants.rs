@@ -242,6 +242,9 @@ impl Mutant {
         Self::DamagedTailIsTorn,
         Self::ContactEndsDoubt,
         Self::AnyReportsEndDoubt,
+        Self::CopyIsTrusted,
+        Self::CopyKnowsItsTerm,
+        Self::CopyTrustsAnyLeader,
         Self::FullLeaderHandsOverWithoutQuorum,
         Self::LineageIsIgnored,
     ];

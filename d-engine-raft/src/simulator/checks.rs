@@ -57,6 +57,8 @@ pub(super) struct Checks {
     leaders: BTreeMap<u64, (NodeId, u32)>,
     /// The votes that were sent, by term, voter and incarnation.
     votes: BTreeMap<(u64, NodeId, u128), NodeId>,
+    /// The votes that a restored copy no longer shows, each with its candidate. They still count in an election.
+    forgotten_votes: BTreeSet<((u64, NodeId, u128), NodeId)>,
     /// Every incarnation that has ever appeared in a configuration, committed or not.
     named: BTreeSet<(NodeId, u128)>,
     seen: [Seen; MAX_NODES + 1],
@@ -72,6 +74,8 @@ pub(super) struct Checks {
     pub(super) repaired: u64,
     /// Nodes that became voters again as a new incarnation.
     pub(super) rejoined: u64,
+    /// Nodes that returned from a copy of their disk.
+    pub(super) copies: u64,
 }
 
 impl Checks {
@@ -83,6 +87,7 @@ impl Checks {
             chosen_in: Vec::new(),
             leaders: BTreeMap::new(),
             votes: BTreeMap::new(),
+            forgotten_votes: BTreeSet::new(),
             named: BTreeSet::new(),
             seen: [Seen::default(); MAX_NODES + 1],
             configurations: Configurations::default(),
@@ -92,6 +97,7 @@ impl Checks {
             damage_purges: 0,
             repaired: 0,
             rejoined: 0,
+            copies: 0,
         }
     }
 
@@ -274,9 +280,19 @@ impl Checks {
         }
     }
 
-    /// The candidate that an incarnation voted for in `term`.
-    pub(super) fn vote_of(&self, term: u64, voter: NodeId, incarnation: u128) -> Option<NodeId> {
-        self.votes.get(&(term, voter, incarnation)).copied()
+    /// Whether an incarnation has voted for `candidate` in `term`.
+    pub(super) fn has_voted(&self, term: u64, voter: NodeId, incarnation: u128, candidate: NodeId) -> bool {
+        let key = (term, voter, incarnation);
+        self.votes.get(&key) == Some(&candidate) || self.forgotten_votes.contains(&(key, candidate))
+    }
+
+    /// Lets a node vote again from `term` on. A copy may do so once its first candidate can no longer win, which Election Safety checks.
+    pub(super) fn forget_votes(&mut self, node: NodeId, term: u64) {
+        self.votes.retain(|key, candidate| {
+            let is_forgotten = key.0 >= term && key.1 == node;
+            self.forgotten_votes.extend(is_forgotten.then_some((*key, *candidate)));
+            !is_forgotten
+        });
     }
 
     fn vote(&mut self, node: &Node, message: &Message, candidate: NodeId) -> Result<(), Breach> {

@@ -119,8 +119,10 @@ pub(super) struct Disk {
     /// A write failed: nothing more is written until the node restarts.
     failed: bool,
     last_seq: u64,
-    /// A damaged tail was discarded, and the node has not cleared the doubt yet.
+    /// A damaged tail was discarded or a copy was restored, and the node has not cleared the doubt yet.
     pub(super) is_in_doubt: bool,
+    /// The cause of the doubt is a copy.
+    pub(super) is_copy: bool,
 }
 
 impl Disk {

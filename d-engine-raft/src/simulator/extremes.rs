@@ -33,6 +33,8 @@ pub(super) struct Extremes {
     pub(super) damage_interval: Option<u64>,
     /// The mean time between changes of a hold.
     pub(super) hold_interval: Option<u64>,
+    /// The mean time between attempts to copy a disk or to restore a copy.
+    pub(super) copy_interval: Option<u64>,
 }
 
 impl Extremes {
@@ -46,6 +48,7 @@ impl Extremes {
         sync_time: None,
         damage_interval: None,
         hold_interval: None,
+        copy_interval: None,
     };
 
     /// Draws the conditions for `seed`, and adjusts the previously drawn settings and profile.
@@ -99,6 +102,7 @@ impl Extremes {
         let damage_interval = interval(4);
         // Holds keep damaged entries in the log.
         let hold_interval = interval(if damage_interval.is_some() { 2 } else { 6 });
+        let copy_interval = interval(5);
         Self {
             loses_nodes,
             changes_settings,
@@ -108,6 +112,7 @@ impl Extremes {
             sync_time,
             damage_interval,
             hold_interval,
+            copy_interval,
         }
     }
 

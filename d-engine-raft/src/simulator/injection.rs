@@ -21,12 +21,15 @@ impl World {
         for _ in 0..3 {
             self.maybe_lose_soon(None, 1, 10_000_000);
         }
-        // Both lead to snapshots or membership changes.
+        // These lead to snapshots or membership changes.
         if let Some(after) = self.extremes.damage_interval.filter(|_| self.options.changes) {
             self.schedule(after, Scheduled::Decay);
         }
         if let Some(after) = self.extremes.hold_interval.filter(|_| self.options.changes) {
             self.schedule(after, Scheduled::Hold);
+        }
+        if let Some(after) = self.extremes.copy_interval.filter(|_| self.options.changes) {
+            self.schedule(after, Scheduled::Copy);
         }
         if let Some((after, lasts)) = self.extremes.silence {
             self.schedule(after, Scheduled::Silence { lasts });

@@ -8,6 +8,7 @@
 
 mod checks;
 mod clients;
+mod copies;
 mod damage;
 mod devices;
 mod disk;

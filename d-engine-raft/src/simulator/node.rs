@@ -10,6 +10,7 @@ use fastrand::Rng;
 use super::Options;
 use super::checks::Glance;
 use super::clients::{KEYS, decode};
+use super::copies::DiskCopy;
 use super::disk::Disk;
 use super::holds::Hold;
 use super::leader_checks::LeaderChecks;
@@ -36,6 +37,8 @@ pub(super) struct Node {
     /// An entry that cannot be read for as long as the log contains it.
     pub(super) damaged: Option<LogId>,
     pub(super) repair: Option<Stage>,
+    /// An older copy of its disk, with the same incarnation.
+    pub(super) copy: Option<DiskCopy>,
     pub(super) hold: Hold,
     /// The lineage that its runtime has recorded.
     pub(super) lineage: Lineage,
@@ -135,6 +138,7 @@ impl Node {
             loss: None,
             damaged: None,
             repair: None,
+            copy: None,
             hold: Hold::default(),
             lineage: Lineage::default(),
             announcement: None,

@@ -18,7 +18,7 @@ use crate::{Driver, NodeId};
 pub(super) struct Configurations {
     /// The committed configurations, by index.
     chosen: Vec<(u64, Arc<Membership>)>,
-    /// The logs that were wiped or lost their tail, by incarnation. Their earlier acknowledgements still count.
+    /// The logs that were wiped, lost their tail or were replaced by a copy, by incarnation. Their earlier acknowledgements still count.
     graves: BTreeMap<u128, Vec<Log>>,
 }
 
@@ -40,6 +40,12 @@ impl Configurations {
     pub(super) fn as_of(&self, index: u64) -> Option<&Arc<Membership>> {
         let count = self.chosen.partition_point(|(at, _)| *at <= index);
         self.chosen[..count].last().map(|(_, membership)| membership)
+    }
+
+    /// The committed configuration as of `index`, and all later ones.
+    pub(super) fn since(&self, index: u64) -> impl Iterator<Item = &Arc<Membership>> {
+        let count = self.chosen.partition_point(|(at, _)| *at <= index);
+        self.chosen[count.saturating_sub(1)..].iter().map(|(_, membership)| membership)
     }
 
     /// The committed configuration at exactly `index`.
@@ -143,9 +149,8 @@ impl Checks {
     /// Checks that majorities of both halves voted for a new leader.
     pub(super) fn elected(&self, node: &Node, term: u64) -> Result<(), Breach> {
         let Some(membership) = self.configurations.in_force(&node.disk.visible) else { return Ok(()) };
-        let gave = |voter: NodeId, incarnation: u128| {
-            voter == node.id || self.vote_of(term, voter, incarnation) == Some(node.id)
-        };
+        let gave =
+            |voter: NodeId, incarnation: u128| voter == node.id || self.has_voted(term, voter, incarnation, node.id);
         if is_quorum(membership, gave) {
             return Ok(());
         }

@@ -58,7 +58,7 @@ impl World {
             driver.map_err(|error| Breach::new("An Honest Disk Is Accepted", format!("node {id}: {error}")))?;
         self.checks.keeps_index(node, &driver)?;
         if node.disk.is_in_doubt {
-            driver.handle(now, Input::LogInDoubt);
+            driver.handle(now, if node.disk.is_copy { Input::Copy } else { Input::LogInDoubt });
         }
         driver.handle(now, Input::RecordedLineage(node.lineage.clone()));
         node.driver = Some(driver);

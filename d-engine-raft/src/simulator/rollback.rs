@@ -3,19 +3,14 @@
 //! The checks go back with it, so the usual laws hold for the new history. The other nodes are then ahead of that history, and have
 //! laws of their own.
 
-use std::sync::Arc;
 use std::time::Duration;
-
-use d_engine_core::HardState;
 
 use super::checks::Checks;
 use super::clients::Clients;
-use super::disk::{Disk, Log};
-use super::node::Machine;
-use super::snapshots::{Shelf, Snapshot};
+use super::copies::DiskCopy;
 use super::world::World;
 use super::{Breach, Violation};
-use crate::{Answer, Body, Command, Lineage, Message, NodeId, Role, SnapshotTask, Status};
+use crate::{Answer, Body, Command, Message, NodeId, Role, SnapshotTask, Status};
 
 /// Longer than any message stays in flight.
 const DOWNTIME: Duration = Duration::from_secs(10);
@@ -26,17 +21,6 @@ pub struct Copies {
     disks: Vec<DiskCopy>,
     checks: Checks,
     clients: Clients,
-}
-
-#[derive(Debug)]
-struct DiskCopy {
-    node: NodeId,
-    hard_state: Option<HardState>,
-    log: Log,
-    applied: u64,
-    snapshot: Option<Arc<Snapshot>>,
-    marked: Option<Arc<Snapshot>>,
-    lineage: Lineage,
 }
 
 impl World {
@@ -51,15 +35,7 @@ impl World {
 
     /// Copies what is durable on the disks of these nodes.
     pub fn copy_disks(&self, nodes: &[NodeId]) -> Copies {
-        let disks = nodes.iter().map(|id| self.node(*id)).map(|node| DiskCopy {
-            node: node.id,
-            hard_state: node.disk.hard_state,
-            log: node.disk.durable.clone(),
-            applied: node.machine.synced,
-            snapshot: node.shelf.newest.clone(),
-            marked: node.shelf.marked.clone(),
-            lineage: node.lineage.clone(),
-        });
+        let disks = nodes.iter().map(|id| DiskCopy::of(self.node(*id)));
         Copies { disks: disks.collect(), checks: self.checks.clone(), clients: self.clients.clone() }
     }
 
@@ -80,15 +56,7 @@ impl World {
         self.clients = copies.clients;
         for copy in copies.disks {
             let node = &mut self.nodes[copy.node as usize - 1];
-            node.disk = Disk::default();
-            node.disk.hard_state = copy.hard_state;
-            node.disk.durable = copy.log.clone();
-            node.disk.visible = copy.log;
-            node.machine = Machine::replay(&self.checks.chosen()[..copy.applied as usize]);
-            node.shelf = Shelf { newest: copy.snapshot, marked: copy.marked, ..Shelf::default() };
-            node.lineage = copy.lineage;
-            node.configured_at = None;
-            node.ahead = None;
+            copy.restore(node, self.checks.chosen());
         }
         Ok(())
     }

@@ -101,6 +101,8 @@ pub struct Summary {
     pub repaired: u64,
     /// Nodes that became voters again as a new incarnation.
     pub rejoined: u64,
+    /// Nodes that returned from a copy of their disk.
+    pub copies: u64,
     /// Hash over the whole trace: equal for equal seeds and options.
     pub trace_hash: u64,
 }
@@ -224,6 +226,7 @@ impl Report {
                 self.total.damage_purges += summary.damage_purges;
                 self.total.repaired += summary.repaired;
                 self.total.rejoined += summary.rejoined;
+                self.total.copies += summary.copies;
                 self.total.trace_hash = self.total.trace_hash.wrapping_add(summary.trace_hash);
             }
             Err(violation) => self.violations.push(*violation),

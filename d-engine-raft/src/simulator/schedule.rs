@@ -87,6 +87,8 @@ pub(super) enum Scheduled {
     },
     /// A node's data is damaged or scrubbed.
     Decay,
+    /// A node's disk is copied, or returns to its copy.
+    Copy,
     /// A node asks to replace its incarnation `former`, or to be promoted.
     Rejoin {
         node: NodeId,

@@ -332,6 +332,7 @@ impl World {
         (node.machine, node.shelf, node.damaged, node.repair) = Default::default();
         node.lineage = Lineage::default();
         node.ahead = None;
+        node.copy = None;
     }
 
     /// Pauses a node until [`World::resume`].

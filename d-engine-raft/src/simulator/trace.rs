@@ -53,6 +53,7 @@ pub(super) enum What {
     Freed,
     Damaged,
     TailDamaged,
+    CopyRestored,
     DoubtEnded,
     PurgesDamage,
     Repair,
@@ -242,6 +243,7 @@ fn tag(what: What) -> u64 {
         What::Holds => 40,
         What::TailDamaged => 41,
         What::DoubtEnded => 42,
+        What::CopyRestored => 43,
         What::ChangeAsked(asks) => 500 + asks as u64,
     }
 }
@@ -368,6 +370,7 @@ impl fmt::Display for Line {
             What::Wiped => write!(f, "WIPED"),
             What::Damaged => write!(f, "FAULT: entry {}.{} is damaged", n[0], n[1]),
             What::TailDamaged => write!(f, "FAULT: the log from entry {} on is damaged and discarded", n[0]),
+            What::CopyRestored => write!(f, "FAULT: restored from a copy with term {} and log {}.{}", n[0], n[1], n[2]),
             What::DoubtEnded => write!(f, "its log is no longer in doubt"),
             What::PurgesDamage => write!(f, "asks to purge damaged entry {}", n[0]),
             What::Repair if n[1] == 0 => write!(f, "REPAIR: {}", REPAIR_STEPS[n[0] as usize]),

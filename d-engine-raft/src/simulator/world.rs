@@ -178,6 +178,7 @@ impl World {
                 Ok(())
             }
             Scheduled::Decay => self.decay(),
+            Scheduled::Copy => self.copy_or_restore(),
             Scheduled::Rejoin { node, former } => self.rejoin(node, former),
             Scheduled::Hold => self.move_hold(),
             Scheduled::Request => self.request(),
@@ -391,6 +392,7 @@ impl World {
             Command::ClearDoubt => {
                 self.trace.note(id, What::DoubtEnded, &[]);
                 self.node_mut(id).disk.is_in_doubt = false;
+                self.node_mut(id).disk.is_copy = false;
                 Ok(())
             }
             Command::Apply { first, last, entries } => self.order(id, first, last, entries),
@@ -475,6 +477,7 @@ impl World {
             damage_purges: self.checks.damage_purges,
             repaired: self.checks.repaired,
             rejoined: self.checks.rejoined,
+            copies: self.checks.copies,
             trace_hash: self.trace.hash(),
         }
     }

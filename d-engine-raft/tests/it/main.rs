@@ -13,6 +13,7 @@ mod paper;
 mod quorum;
 mod scenarios;
 mod scenarios_changes;
+mod scenarios_copies;
 mod scenarios_damage;
 mod scenarios_durability;
 mod scenarios_elections;

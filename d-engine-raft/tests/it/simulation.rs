@@ -52,8 +52,8 @@ fn no_violation_under_random_faults() {
         total.time.as_secs_f64() / 3600.0,
         total.faults
     );
-    let repairs = [total.damage_purges, total.repaired, total.rejoined];
-    println!("purges of damage, repairs from a peer, rejoins: {repairs:?}");
+    let repairs = [total.damage_purges, total.repaired, total.rejoined, total.copies];
+    println!("purges of damage, repairs from a peer, rejoins, returns from a copy: {repairs:?}");
     if report.seeds >= DEFAULT_SEEDS {
         assert!(repairs.iter().all(|count| *count > report.seeds / 100), "too few repairs: {repairs:?}");
     }
@@ -99,12 +99,12 @@ fn every_machine_gives_the_same_traces() {
 }
 
 const TRACES: [u64; 6] = [
-    6270316697284736413,
-    5261357043393900230,
-    9945979939422615164,
-    4327653805279852873,
+    2253516103017686885,
+    15423425672654824025,
+    12707988483782379071,
+    7309202367963454390,
     7298228458720690456,
-    4938354013576781943,
+    16543778550128801384,
 ];
 const CALM_TRACES: [u64; 6] = [
     1897231179363116616,
@@ -226,6 +226,9 @@ const RARE: &[Mutant] = &[
     Mutant::DamagedTailIsTorn,
     Mutant::ContactEndsDoubt,
     Mutant::AnyReportsEndDoubt,
+    Mutant::CopyIsTrusted,
+    Mutant::CopyKnowsItsTerm,
+    Mutant::CopyTrustsAnyLeader,
     Mutant::FullLeaderHandsOverWithoutQuorum,
     Mutant::LineageIsIgnored,
 ];

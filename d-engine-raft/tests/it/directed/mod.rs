@@ -1,6 +1,7 @@
 //! Scripted scenarios for mutants that random seeds do not detect. Both the tests and `cargo xtask mutants` run them.
 #![allow(dead_code, clippy::unwrap_used, reason = "shared by several test programs")]
 
+mod copies;
 mod damaged_tails;
 mod reads;
 pub(crate) mod rollbacks;
@@ -26,7 +27,7 @@ pub(crate) struct Directed {
 }
 
 /// Every mutant that random seeds do not detect.
-pub(crate) const DIRECTED: [Directed; 24] = [
+pub(crate) const DIRECTED: [Directed; 27] = [
     Directed {
         breaks: Mutant::LineageIsIgnored,
         name: "a_node_that_is_ahead_of_a_rolled_back_majority_stays_out",
@@ -56,6 +57,24 @@ pub(crate) const DIRECTED: [Directed; 24] = [
         name: "after_all_reports_only_the_longest_log_wins",
         nodes: 3,
         run: damaged_tails::the_other_holder_reports_but_cannot_campaign,
+    },
+    Directed {
+        breaks: Mutant::CopyIsTrusted,
+        name: "an_old_copy_elects_no_leader_that_lacks_a_write",
+        nodes: 3,
+        run: copies::the_other_holder_is_down,
+    },
+    Directed {
+        breaks: Mutant::CopyKnowsItsTerm,
+        name: "a_deposed_leader_commits_nothing_through_a_copy",
+        nodes: 3,
+        run: copies::a_deposed_leader_gets_writes,
+    },
+    Directed {
+        breaks: Mutant::CopyTrustsAnyLeader,
+        name: "a_deposed_leader_serves_no_read_through_a_copy",
+        nodes: 3,
+        run: copies::a_deposed_leader_gets_reads,
     },
     Directed {
         breaks: Mutant::EchoConfirmsLaterRounds,
