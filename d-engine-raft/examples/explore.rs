@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 
 use common::{number, positive, processors};
 use d_engine_raft::Mutant;
-use d_engine_raft::explorer::{Bounds, MAX_MESSAGES, MAX_NODES, Outcome, explore_with_transfers};
+use d_engine_raft::explorer::{
+    Bounds, MAX_MESSAGES, MAX_NODES, Outcome, Progress, explore_with_copy, explore_with_transfers,
+};
 
 const HELP: &str =
     "Looks at every state that a small cluster can reach within bounds, breadth first, over the real core.
@@ -26,6 +28,7 @@ Without bounds: several scopes, one after the other. Exit code 0: every law held
   --lagging N      disks that lag at once; the others complete a write before anything else happens (1)
   --streams N      further replication streams of one leader (1)
   --transfers N    requests to transfer leadership (0)
+  --copy           one node returns from an older copy of its disk; not with --transfers
   --states N       give up after N states (100_000_000)
   --lenient        demand only what does harm
   --no-symmetry    tell states apart that differ by the numbering of the nodes only
@@ -39,6 +42,7 @@ const SAID: Duration = Duration::from_secs(5);
 struct Scope {
     bounds: Bounds,
     transfers: u8,
+    has_copy: bool,
 }
 
 fn main() -> ExitCode {
@@ -84,17 +88,19 @@ fn main() -> ExitCode {
 }
 
 /// Returns `None`, after printing the reason, if the bounds are invalid.
-fn search(Scope { bounds, transfers }: &Scope) -> Option<Outcome> {
-    let name = format!("{bounds}, {transfers} transfers");
+fn search(Scope { bounds, transfers, has_copy }: &Scope) -> Option<Outcome> {
+    let name = if *has_copy { format!("{bounds}, 1 copy") } else { format!("{bounds}, {transfers} transfers") };
     let (began, mut said) = (Instant::now(), Instant::now());
     let rate = |states: usize| states as f64 / began.elapsed().as_secs_f64().max(0.001) / 1000.0;
-    let outcome = explore_with_transfers(bounds, *transfers, |progress| {
+    let watch = |progress: &Progress| {
         if said.elapsed() >= SAID {
             said = Instant::now();
             let (states, depth) = (progress.states, progress.depth);
             println!("{states:>10} states, depth {depth}, {:.0} thousand states/s: {name}", rate(states));
         }
-    });
+    };
+    let outcome =
+        if *has_copy { explore_with_copy(bounds, watch) } else { explore_with_transfers(bounds, *transfers, watch) };
     let outcome = outcome.inspect_err(|why| eprintln!("error: {why}")).ok()?;
     if let Some(counterexample) = &outcome.counterexample {
         println!("\n{counterexample}\n");
@@ -120,7 +126,7 @@ fn search(Scope { bounds, transfers }: &Scope) -> Option<Outcome> {
 
 /// The scopes, and how many to search at once.
 fn parse(given: Vec<String>) -> Result<(Vec<Scope>, usize), String> {
-    let mut scope = Scope { bounds: Bounds::default(), transfers: 0 };
+    let mut scope = Scope { bounds: Bounds::default(), transfers: 0, has_copy: false };
     let mut is_bounded = false;
     let mut threads = processors();
     let mut common = Bounds::default();
@@ -128,6 +134,7 @@ fn parse(given: Vec<String>) -> Result<(Vec<Scope>, usize), String> {
     while let Some(flag) = given.next() {
         match flag.as_str() {
             "--lenient" => common.strict = false,
+            "--copy" => scope.has_copy = true,
             "--no-symmetry" => common.symmetry = false,
             _ if !VALUED.contains(&flag.as_str()) => return Err(format!("there is no flag {flag}")),
             _ => {
@@ -144,9 +151,15 @@ fn parse(given: Vec<String>) -> Result<(Vec<Scope>, usize), String> {
             }
         }
     }
-    let plain = Bounds::scopes().into_iter().map(|bounds| Scope { bounds, transfers: 0 });
-    let transferring = Bounds::transfer_scopes().into_iter().map(|bounds| Scope { bounds, transfers: 1 });
-    let mut scopes = if is_bounded { vec![scope] } else { plain.chain(transferring).collect() };
+    if scope.has_copy && scope.transfers > 0 {
+        return Err("--copy cannot be combined with --transfers".to_owned());
+    }
+    let plain = Bounds::scopes().into_iter().map(|bounds| Scope { bounds, transfers: 0, has_copy: false });
+    let transferring =
+        Bounds::transfer_scopes().into_iter().map(|bounds| Scope { bounds, transfers: 1, has_copy: false });
+    let restoring = Bounds::copy_scopes().into_iter().map(|bounds| Scope { bounds, transfers: 0, has_copy: true });
+    let mut scopes =
+        if is_bounded || scope.has_copy { vec![scope] } else { plain.chain(transferring).chain(restoring).collect() };
     let Bounds { states, strict, symmetry, mutant, .. } = common;
     for Scope { bounds, .. } in &mut scopes {
         *bounds = Bounds { states, strict, symmetry, mutant, ..*bounds };
@@ -170,7 +183,7 @@ const VALUED: [&str; 12] = [
     "--threads",
 ];
 
-fn bound(Scope { bounds, transfers }: &mut Scope, flag: &str, value: &str) -> Result<(), String> {
+fn bound(Scope { bounds, transfers, .. }: &mut Scope, flag: &str, value: &str) -> Result<(), String> {
     let small = |most: u64| match number(flag, value)? {
         number if number <= most => Ok(number),
         _ => Err(format!("{flag} goes up to {most}")),

@@ -266,4 +266,17 @@ impl Doubt {
         let has_candidate = self.reports.values().any(|(_, report)| report.may_lead && report.last >= enough);
         (own < enough && !has_candidate).then_some(node)
     }
+
+    /// Clears the timer, and the caller, which is a witness anyway as long as the membership never changes.
+    #[cfg(feature = "simulator")]
+    pub(crate) fn forget_requests(&mut self) {
+        self.ask_at = Duration::ZERO;
+        self.caller = None;
+    }
+
+    /// Applies a permutation to the senders of the reports.
+    #[cfg(feature = "simulator")]
+    pub(crate) fn renumber(&mut self, name: impl Fn(NodeId) -> NodeId) {
+        self.reports = std::mem::take(&mut self.reports).into_iter().map(|(node, it)| (name(node), it)).collect();
+    }
 }

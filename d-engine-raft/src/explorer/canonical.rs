@@ -76,6 +76,9 @@ impl Raft {
         self.bad_messages = Default::default();
         self.announced_commit = 0;
         self.log.forget_sizes();
+        if let Some(doubt) = &mut self.doubt {
+            doubt.forget_requests();
+        }
         if self.writes.is_settled() && matches!(self.role, RoleState::Follower | RoleState::PreCandidate(_)) {
             (self.leader, self.held_acknowledgement) = (None, None);
             (self.commit, self.applied, self.apply_sent) = (0, 0, 0);
@@ -114,6 +117,9 @@ impl Raft {
         self.identity = names.identity(self.identity);
         self.voted_for = self.voted_for.map(|node| names.of(node));
         self.leader = self.leader.map(|node| names.of(node));
+        if let Some(doubt) = &mut self.doubt {
+            doubt.renumber(|node| names.of(node));
+        }
         match &mut self.role {
             RoleState::Candidate(ballot) | RoleState::PreCandidate(ballot) => names.ballot(ballot),
             RoleState::Leader(leader) => {

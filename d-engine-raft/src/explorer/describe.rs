@@ -27,6 +27,8 @@ pub(super) fn step(search: &Search, state: &State, transition: &Transition) -> S
         Event::Transfer(to) => write!(line, "is asked to hand over to node {to}"),
         Event::SlowPass => write!(line, "waits long for the target of its transfer"),
         Event::AbandonTransfer => write!(line, "reaches the deadline of its transfer"),
+        Event::Restore(entries) => write!(line, "RESTORED from a copy with {entries} entries"),
+        Event::Ask => write!(line, "asks for last entries"),
         Event::Persist => write!(line, "disk completes its next write"),
         Event::Crash(survive) => {
             write!(line, "CRASHED; {survive} of {} unsynced steps reached the disk", before.unsynced_steps())

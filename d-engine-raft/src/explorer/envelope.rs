@@ -16,9 +16,16 @@ pub(super) struct Envelope {
 }
 
 impl Envelope {
-    /// Whether the message can never have any effect on `receiver`.
-    pub(super) fn is_void_for(&self, receiver: &Replica) -> bool {
+    /// Whether the message can never have any effect on `receiver`. `may_restore`: the receiver can still return to a copy.
+    pub(super) fn is_void_for(&self, receiver: &Replica, may_restore: bool) -> bool {
         let (term, raft) = (self.message.term, &receiver.raft);
+        match &self.message.body {
+            Body::Append(_) | Body::RequestVote(_) if may_restore => return false,
+            // A report counts in any term.
+            Body::LastEntry(report) => return raft.doubt.is_none() || report.nonce != receiver.starts_as_copy,
+            Body::LastEntryRequest { .. } => return false,
+            _ => {}
+        }
         // Terms only increase, in memory and on disk. The sender can learn the newer term without this message.
         if term < raft.term && term < receiver.hard_state.term {
             return true;

@@ -212,20 +212,21 @@ fn committed(history: &mut History, from: u64, by: &Replica, replicas: &[&Replic
     Ok(())
 }
 
-/// No node removes a committed entry.
+/// No node removes a committed entry, except by returning to a copy.
 fn still_there(entry: &Entry, before: &Replica, after: &Replica) -> Result<(), Breach> {
     let at = entry.index as usize - 1;
-    if before.durable.get(at) == Some(entry) && after.durable.get(at) != Some(entry) {
+    if before.durable.get(at) == Some(entry) && after.durable.get(at) != Some(entry) && after.lost == before.lost {
         let detail = format!("node {} removes {}, which is committed, from its disk", after.node(), entry.id());
         return Err(Breach::new("Committed Entries Stay", detail));
     }
     Ok(())
 }
 
-/// A committed entry is durable on a majority, from the moment it commits.
+/// A committed entry is durable on a majority, from the moment it commits. A node that has lost it to a copy still counts.
 fn durable_quorum(entry: &Entry, replicas: &[&Replica]) -> Result<(), Breach> {
     let at = entry.index as usize - 1;
-    let holders = replicas.iter().filter(|replica| replica.durable.get(at) == Some(entry)).count();
+    let holds = |replica: &Replica| replica.durable.get(at) == Some(entry) || replica.lost.contains(entry);
+    let holders = replicas.iter().filter(|replica| holds(replica)).count();
     if holders * 2 > replicas.len() {
         return Ok(());
     }

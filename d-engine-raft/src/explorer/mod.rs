@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use crate::Mutant;
 
-pub use search::{explore, explore_with_transfers};
+pub use search::{explore, explore_with_copy, explore_with_transfers};
 
 /// The maximum number of nodes in a search.
 pub const MAX_NODES: u64 = 5;
@@ -93,6 +93,12 @@ impl Bounds {
     /// Bounds for one leadership transfer. The first covers catching up under writes, and the second the target's election.
     pub fn transfer_scopes() -> Vec<Self> {
         vec![Self { terms: 1, lagging: 0, ..Self::default() }, Self { entries: 0, lagging: 0, ..Self::default() }]
+    }
+
+    /// Bounds for one node that returns from a copy. Its leader needs two more streams: one to forget its progress, and one to
+    /// find where the logs match.
+    pub fn copy_scopes() -> Vec<Self> {
+        vec![Self { entries: 0, lagging: 0, streams: 2, ..Self::default() }]
     }
 }
 

@@ -36,6 +36,10 @@ pub(super) struct Replica {
     pub(super) visible: Vec<Entry>,
     /// The current pass of a transfer's target has taken too long to count as quick.
     pub(super) is_pass_slow: bool,
+    /// The entries that it lost when it returned to a copy. Their acknowledgements still count.
+    pub(super) lost: Vec<Entry>,
+    /// How often it has started as a copy. This is the nonce of its requests.
+    pub(super) starts_as_copy: u64,
 }
 
 /// An event at a node.
@@ -65,6 +69,10 @@ pub(super) enum Event {
     Persist,
     /// The node loses power and restarts. This many of its unsynced steps have reached the disk.
     Crash(u8),
+    /// The node restarts on a copy of its disk that has this many entries, the term of the last one, and no vote.
+    Restore(u8),
+    /// The timer of a node in doubt fires, and it asks for last entries.
+    Ask,
 }
 
 /// A step of a write. Power may be lost between any two steps.
@@ -96,8 +104,16 @@ impl Replica {
         }
         let restored = Restored { hard_state: Some(hard_state), log, ..Restored::default() };
         let raft = Raft::new(config.clone(), restored, BOOT, NOW).map_err(|error| refused(error.to_string()))?;
-        let mut replica =
-            Self { raft, hard_state, visible: durable.clone(), durable, pending: VecDeque::new(), is_pass_slow: false };
+        let mut replica = Self {
+            raft,
+            hard_state,
+            visible: durable.clone(),
+            durable,
+            pending: VecDeque::new(),
+            is_pass_slow: false,
+            lost: Vec::new(),
+            starts_as_copy: 0,
+        };
         replica.raft.forget();
         Ok(replica)
     }
@@ -119,6 +135,11 @@ impl Replica {
         self.transfer()?.goal()
     }
 
+    /// The number of entries that a leader has appended after its first no-op.
+    pub(super) fn appended(&self) -> u64 {
+        if let RoleState::Leader(leader) = &self.raft.role { self.raft.log.last().index - leader.noop } else { 0 }
+    }
+
     /// Whether its disk has pending writes.
     pub(super) fn lags(&self) -> bool {
         !self.pending.is_empty()
@@ -135,7 +156,9 @@ impl Replica {
         match &self.raft.role {
             RoleState::Leader(_) => events.extend([Event::Heartbeat, Event::LoseQuorum]),
             RoleState::Follower | RoleState::Candidate(_) | RoleState::PreCandidate(_) => {
-                if self.raft.term < 1 + bounds.terms {
+                if self.raft.doubt.is_some() {
+                    events.push(Event::Ask);
+                } else if self.raft.term < 1 + bounds.terms {
                     events.push(Event::Campaign);
                 }
                 if self.raft.leader.is_some() || matches!(self.raft.role, RoleState::Candidate(_)) {
@@ -182,7 +205,7 @@ impl Replica {
         match (event, arrives) {
             (Event::Arrive(_), Some(envelope)) => next.receive(envelope),
             (Event::Arrive(_), None) => {}
-            (Event::LoseLeader | Event::Heartbeat, _) => next.raft.handle(NOW, Input::Timeout),
+            (Event::LoseLeader | Event::Heartbeat | Event::Ask, _) => next.raft.handle(NOW, Input::Timeout),
             (Event::Learn(term), _) => next.hear_of(term),
             (Event::Campaign, _) => next.win_pre_vote(),
             (Event::LoseQuorum, _) => {
@@ -200,13 +223,14 @@ impl Replica {
             }
             (Event::Persist, _) => next.persist()?,
             (Event::Crash(survive), _) => *next = next.crash(survive)?,
+            (Event::Restore(entries), _) => *next = next.restore(entries)?,
         }
         reaction.settle(commit, strict)?;
         while syncs && !reaction.replica.pending.is_empty() {
             reaction.replica.persist()?;
             reaction.settle(commit, strict)?;
         }
-        if !matches!(event, Event::Crash(_)) {
+        if !matches!(event, Event::Crash(_) | Event::Restore(_)) {
             laws::one_life(self, &reaction.replica)?;
             laws::transferring(self, event, &reaction)?;
         }
@@ -271,7 +295,26 @@ impl Replica {
         for step in pending.iter().flat_map(steps).take(usize::from(survive)) {
             disk.perform(step)?;
         }
-        Self::start(disk.raft.config, disk.hard_state, disk.durable)
+        disk.restart(self.raft.doubt.is_some())
+    }
+
+    fn restore(&self, entries: u8) -> Result<Self, Breach> {
+        let mut disk = self.clone();
+        disk.lost = disk.durable.split_off(usize::from(entries));
+        let term = disk.durable.last().map_or(0, |entry| entry.term);
+        disk.hard_state = HardState::new(term, None, self.hard_state.identity);
+        disk.restart(true)
+    }
+
+    fn restart(self, is_copy: bool) -> Result<Self, Breach> {
+        let mut next = Self::start(self.raft.config, self.hard_state, self.durable)?;
+        next.lost = self.lost;
+        if is_copy {
+            next.starts_as_copy = self.starts_as_copy + 1;
+            next.raft.pre_vote_round = next.starts_as_copy;
+            next.raft.handle(NOW, Input::Copy);
+        }
+        Ok(next)
     }
 
     fn perform(&mut self, step: Step<'_>) -> Result<(), Breach> {
@@ -343,6 +386,7 @@ impl Reaction {
                 Action::Answer(Answer::Rejected { id: TRANSFER, .. } | Answer::Transferred { id: TRANSFER }) => {
                     self.transfer_answers += 1
                 }
+                Action::ClearDoubt if self.replica.starts_as_copy > 0 => {}
                 Action::Answer(_) | Action::Snapshot(_) | Action::ClearDoubt => {
                     let detail = format!("node {} wants {action:?}, which nobody asked for", self.replica.node());
                     return Err(Breach::new("Nothing Comes From Nothing", detail));

@@ -25,6 +25,7 @@ pub(super) struct State {
     entries: u8,
     duplicates: u8,
     transfers: u8,
+    may_restore: bool,
 }
 
 impl State {
@@ -106,16 +107,32 @@ pub fn explore(bounds: &Bounds, watch: impl FnMut(&Progress)) -> Result<Outcome,
 ///
 /// # Errors
 /// The bounds are invalid. The message says why.
-pub fn explore_with_transfers(
+pub fn explore_with_transfers(bounds: &Bounds, transfers: u8, watch: impl FnMut(&Progress)) -> Result<Outcome, String> {
+    search(bounds, transfers, false, watch)
+}
+
+/// Like [`explore`], but one node also returns from an older copy of its disk.
+///
+/// # Errors
+/// The bounds are invalid. The message says why.
+pub fn explore_with_copy(bounds: &Bounds, watch: impl FnMut(&Progress)) -> Result<Outcome, String> {
+    if bounds.nodes < 2 {
+        return Err("a search with a copy needs at least 2 nodes, because a sole voter's copy loses writes".to_owned());
+    }
+    search(bounds, 0, true, watch)
+}
+
+fn search(
     bounds: &Bounds,
     transfers: u8,
+    may_restore: bool,
     mut watch: impl FnMut(&Progress),
 ) -> Result<Outcome, String> {
     if !(1..=MAX_NODES).contains(&bounds.nodes) || !(1..=MAX_MESSAGES).contains(&bounds.messages) {
         return Err(format!("a search has 1 to {MAX_NODES} nodes and 1 to {MAX_MESSAGES} messages in flight"));
     }
     let mut search = Search::new(bounds.clone());
-    let first = search.first(transfers).map_err(|breach| breach.detail)?;
+    let first = search.first(transfers, may_restore).map_err(|breach| breach.detail)?;
     search.run(first, &mut watch)
 }
 
@@ -146,7 +163,7 @@ impl Search {
         }
     }
 
-    fn first(&mut self, transfers: u8) -> Result<State, Breach> {
+    fn first(&mut self, transfers: u8, may_restore: bool) -> Result<State, Breach> {
         let mut replicas = [0; PLACES];
         for node in 1..=self.bounds.nodes {
             let replica = Replica::formed(node, &self.bounds)?;
@@ -154,7 +171,7 @@ impl Search {
         }
         let history = self.histories.number(History { led: Vec::new(), chosen: Vec::new() }, &self.numberings);
         let Bounds { crashes, entries, duplicates, .. } = self.bounds;
-        Ok(State { replicas, network: Few::default(), history, crashes, entries, duplicates, transfers })
+        Ok(State { replicas, network: Few::default(), history, crashes, entries, duplicates, transfers, may_restore })
     }
 
     fn keep(&mut self, replica: Replica) -> u32 {
@@ -217,6 +234,7 @@ impl Search {
     fn fingerprint(&self, state: &State) -> Fingerprint {
         let count = self.numberings.len();
         let left = u128::from(u32::from_le_bytes([state.crashes, state.entries, state.duplicates, state.transfers]));
+        let left = left | u128::from(state.may_restore) << u32::BITS;
         let left = left.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
         let replicas = &state.replicas[..self.bounds.nodes as usize];
         let of = |numbering: usize| {
@@ -252,6 +270,7 @@ impl Search {
             let (own, newest) =
                 (replica.raft.term, self.all(state).map(|replica| replica.raft.term).max().unwrap_or(0));
             let (leads, steps) = (replica.leads().is_some(), replica.unsynced_steps());
+            let durable = replica.durable.len() as u8;
             if own < newest {
                 self.happen(state, at, Event::Learn(newest), false, found);
             }
@@ -265,6 +284,9 @@ impl Search {
             }
             if state.crashes > 0 {
                 (0..=steps).for_each(|survive| self.happen(state, at, Event::Crash(survive), false, found));
+            }
+            if state.may_restore {
+                (1..=durable).for_each(|entries| self.happen(state, at, Event::Restore(entries), false, found));
             }
         }
     }
@@ -305,6 +327,7 @@ impl Search {
         next.replicas[at] = replica;
         match event {
             Event::Crash(_) => next.crashes -= 1,
+            Event::Restore(_) => next.may_restore = false,
             Event::Propose(_) => next.entries -= 1,
             Event::Transfer(_) => next.transfers -= 1,
             Event::Arrive(_) if is_duplicated => next.duplicates -= 1,
@@ -332,6 +355,8 @@ impl Search {
             }
             Ok(reaction) if reaction.replica.raft.sessions > 1 + self.bounds.streams => Reaction::Beyond,
             Ok(reaction) if reaction.replica.raft.term > 1 + self.bounds.terms => Reaction::Beyond,
+            // A copy can ask for any number of no-ops.
+            Ok(reaction) if reaction.replica.appended() > 1 + u64::from(self.bounds.entries) => Reaction::Beyond,
             Ok(reaction) => {
                 let is = &reaction.replica;
                 let matters = is.raft.commit > was.raft.commit
@@ -372,7 +397,7 @@ impl Search {
         let is_void = |number: &u32| {
             let envelope = self.envelopes.get(*number);
             self.bounds.mutant == Mutant::None
-                && envelope.is_void_for(self.replicas.get(next.replicas[envelope.to as usize - 1]))
+                && envelope.is_void_for(self.replicas.get(next.replicas[envelope.to as usize - 1]), next.may_restore)
         };
         let concerns = |number: &u32| self.envelopes.get(*number).to as usize == at + 1;
         let left = next.network.as_slice().iter().filter(|number| Some(**number) != arrived);

@@ -3,7 +3,7 @@
 #![allow(clippy::print_stdout, reason = "tests")]
 
 use d_engine_raft::Mutant;
-use d_engine_raft::explorer::{Bounds, Counterexample, Outcome, explore, explore_with_transfers};
+use d_engine_raft::explorer::{Bounds, Counterexample, Outcome, explore, explore_with_copy, explore_with_transfers};
 
 /// One election and its no-op, with every interleaving of the disks.
 fn small() -> Bounds {
@@ -117,5 +117,25 @@ fn a_transfer_that_holds_writes_too_early_or_not_at_all_is_found() {
         let bounds = Bounds { mutant, entries: 1, lagging: 0, ..small() };
         let found = explore_with_transfers(&bounds, 1, |_| {}).unwrap().counterexample.expect(law);
         assert!(found.property == law && found.steps.iter().any(|it| it.contains(step)), "{found}");
+    }
+}
+
+#[test]
+fn no_law_breaks_when_a_node_returns_from_a_copy() {
+    let outcome = explore_with_copy(&Bounds { lagging: 0, streams: 2, ..small() }, |_| {}).unwrap();
+    println!("{:?}", outcome.progress);
+    if let Some(counterexample) = outcome.counterexample {
+        panic!("\n{counterexample}");
+    }
+    assert!(outcome.is_exhausted);
+}
+
+#[test]
+fn a_copy_that_trusts_its_vote_or_its_term_is_found() {
+    let law = "Election Safety";
+    for (mutant, terms) in [(Mutant::CopyIsTrusted, 1), (Mutant::CopyKnowsItsTerm, 2)] {
+        let bounds = Bounds { mutant, terms, lagging: 0, strict: false, ..small() };
+        let found = explore_with_copy(&bounds, |_| {}).unwrap().counterexample.expect(law);
+        assert!(found.property == law && found.steps.iter().any(|step| step.contains("RESTORED")), "{found}");
     }
 }
