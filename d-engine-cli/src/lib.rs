@@ -89,6 +89,7 @@ enum Command {
     Up(local::up::Up),
     /// Runs one node until it receives SIGINT (Ctrl-C) or SIGTERM
     Serve(Box<serve::Serve>),
+    Init(serve::init::Init),
     #[command(flatten)]
     KeyValue(KeyValue),
     /// Consul-style aliases: kv get, kv put, kv export and the other key-value commands
@@ -242,6 +243,7 @@ fn run(command: Command) -> Pin<Box<dyn Future<Output = Result<(), Failure>>>> {
         Command::Backup(command) => Box::pin(backup::backup(command)),
         Command::Recover(arguments) => Box::pin(archives::recover::recover(arguments)),
         Command::Adopt(arguments) => Box::pin(archives::adopt::adopt(arguments)),
+        Command::Init(arguments) => Box::pin(async { serve::init::init(arguments) }),
         Command::Up(arguments) => Box::pin(local::up::up(arguments)),
         Command::Demo(arguments) => Box::pin(local::demo::demo(arguments)),
         Command::Bench(arguments) => Box::pin(bench::bench(arguments)),

@@ -1,4 +1,4 @@
-//! `store`: the commands for stores on a server.
+//! `store`: the commands for stores on a server, and for copies.
 
 mod prune;
 mod take_over;
@@ -14,10 +14,10 @@ pub(crate) enum Store {
     /// Every member must be running. A member needs its open stores, and those that its data directory names, including the files that
     /// repairs have set aside. If the command is interrupted, list the stores again.
     Prune(Box<prune::Prune>),
-    /// Makes a copy of a data directory the owner of its stores on a server
+    /// Lets a copy of a data directory replace its original
     ///
-    /// A copy names the same stores as its original, so it does not start without this step. Stop the original first; it cannot start
-    /// again. A node that has moved with its volume needs no step. For an independent copy, use `snapshot save` and `snapshot restore`.
+    /// Run this if a node refuses to start on a copy: at another address, or with stores on a server. Stop the original first, and never
+    /// start it again. For an independent copy, use `snapshot save` and `snapshot restore`.
     TakeOver(take_over::TakeOver),
 }
 

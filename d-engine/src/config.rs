@@ -202,8 +202,8 @@ impl NodeConfig {
         self
     }
 
-    /// Sets `cluster.new`, so that a first start does not wait for calls from an existing cluster. Intended for tests, and for
-    /// programs that know that they are creating the cluster.
+    /// Sets `cluster.new`, so that an empty node founds its cluster at once. Intended for tests, and for the one start on which a
+    /// program knows that it is creating the cluster.
     #[must_use]
     pub fn new_cluster(mut self) -> Self {
         self.cluster.new = true;
@@ -395,6 +395,14 @@ impl NodeConfig {
     /// Whether other processes can connect to the node.
     pub(crate) fn is_networked(&self) -> bool {
         self.node.listen.is_some() || self.has_network()
+    }
+
+    /// Whether the node has a fixed address at which it tells other machines to reach it.
+    pub(crate) fn is_for_other_machines(&self) -> bool {
+        let address = self.advertised();
+        let Some((host, port)) = address.rsplit_once(':').filter(|_| self.is_networked()) else { return false };
+        let is_loopback = address.parse::<std::net::SocketAddr>().is_ok_and(|it| it.ip().to_canonical().is_loopback());
+        port != "0" && !is_loopback && !host.eq_ignore_ascii_case("localhost")
     }
 
     /// Returns `cluster.id` as a number. In a running node, that key also holds the ID from `node.identity_file`.

@@ -120,13 +120,22 @@ pub enum StartupError {
         /// Both clusters, and how to choose between them.
         why: String,
     },
-    /// The data directory names a store on a server, but is a copy of its owner, or another directory has claimed the store. See
-    /// [`NodeBuilder::take_over_stores`](crate::NodeBuilder::take_over_stores).
+    /// The node has no data and knows no other member, and nobody has told it to found a cluster.
+    #[error(
+        "{path} has no data, and this node knows no other member. If it has run before, mount its volume or start the other \
+         members. To found a new cluster, run `d-engine init --data {path}`, or start once with NodeConfig::new_cluster"
+    )]
+    NoCluster {
+        /// The data directory.
+        path: String,
+    },
+    /// The data directory is a copy that could change its original or that one's cluster, or another directory has claimed its store on
+    /// a server. See [`NodeBuilder::take_over_stores`](crate::NodeBuilder::take_over_stores).
     #[error("{why}")]
     NotOwner {
         /// The data directory.
         path: String,
-        /// The store, the evidence, and what to do.
+        /// The evidence, and what to do.
         why: String,
     },
     /// The path of the data directory has come to name another directory during the start.

@@ -388,6 +388,8 @@ pub mod recovery {
 #[doc(hidden)]
 pub mod internal {
     pub use crate::backend::{AnyBackend, Storage as AnyStorage};
+    pub use crate::data_dir::init::init;
+    pub use crate::data_dir::location::{is_copy, trust_copy};
     pub use crate::remote::{Holder as StoreHolder, Remote};
     #[cfg(feature = "server")]
     pub use crate::start::repair::RepairNotice;

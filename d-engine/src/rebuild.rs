@@ -28,6 +28,7 @@ use crate::backend::Storage;
 use crate::builder::SharedStateMachine;
 use crate::config::SnapshotSection;
 use crate::damage::crash_point;
+use crate::data_dir::location;
 use crate::data_dir::machine_name;
 use crate::data_dir::restore_marker::{self, RESTORING};
 use crate::data_dir::volume::{self, STORES};
@@ -163,10 +164,10 @@ impl NodeBuilder {
         Ok(self.open_stores()?)
     }
 
-    /// Makes the data directory the owner of the [stores on a server](crate::storage::RemoteStores#ownership) that it names, so that a
-    /// copy can replace its original. Returns their names, and none if the stores are in the directory. This blocks.
+    /// Lets a copy of a data directory replace its original, at any address. The node still catches up before it votes. This blocks.
     ///
-    /// Stop the original first. It cannot start again.
+    /// The directory also becomes the owner of the [stores on a server](crate::storage::RemoteStores#ownership) that it names. Returns
+    /// their names, and none if the stores are in the directory. Stop the original first, and never start it again.
     ///
     /// # Errors
     /// Returns [`StartupError::NotOwner`], and changes nothing, if `takeover` does not accept a store. Also fails if the directory is in
@@ -176,7 +177,10 @@ impl NodeBuilder {
         crate::data_dir::restore_marker::check(dir)?;
         let backend = admit::backend(&self.sources, &self.config)?;
         let remote = Remote::of(backend, &self.config.storage.backend_options());
-        remote.map_or(Ok(Vec::new()), |remote| take_over(&remote, dir, takeover))
+        let names = remote.map_or(Ok(Vec::new()), |remote| take_over(&remote, dir, takeover))?;
+        let mark = |is_copy: bool| if is_copy { location::mark_as_replacement(dir) } else { Ok(()) };
+        location::is_copy(dir).and_then(mark).map_err(StartupError::storage("taking the member's place"))?;
+        Ok(names)
     }
 
     fn open_stores(self) -> Result<NodeStores, StartupError> {

@@ -23,8 +23,7 @@ use crate::program;
 /// Creates the data directory for one node of a new cluster from an archive or an etcd snapshot
 ///
 /// Run this once for each member, with the same file, members and flags. The restored nodes form a cluster with a new id,
-/// which nodes of the old cluster cannot join. If a member later loses its data directory, use `member replace`. Never restore it a
-/// second time, because it would forget the votes and entries that it has acknowledged since.
+/// which nodes of the old cluster cannot join. Start all of them: none votes before it has heard from the others, or from a leader.
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
     /// Archive file or etcd snapshot, or - for standard input

@@ -4,19 +4,30 @@ use std::path::Path;
 
 use d_engine::Error;
 use d_engine::file::FileStorageEngine;
+use d_engine::internal::{is_copy, trust_copy};
 use d_engine::storage::{LogStore as _, StorageEngine as _};
 
 use crate::common::failure::{Failure, OrFail as _};
 use crate::common::output::print;
 use crate::common::owner::{self, Archive};
 
-pub(super) async fn accept_loss(dir: &Path) -> Result<(), Failure> {
+const HELP: &str = "d-engine log accept-loss --help";
+
+pub(super) async fn accept_loss(data_dir: &Path, dir: &Path) -> Result<(), Failure> {
     owner::require(dir, Archive::None)?;
+    // A copy may have a damaged tail too. The node then stays in doubt, and asks for this command again.
+    if is_copy(data_dir).or_try(HELP)? {
+        trust_copy(data_dir).or_try(HELP)?;
+        print(
+            "the copy counts as the member from its next start; later writes are lost unless the next leader has them",
+        );
+        return Ok(());
+    }
     let shown = dir.display();
     // Opening any other directory would create a log in it.
     if !dir.join("log_state").exists() {
         let why = format!("{shown} does not contain a log of the file or rocksdb engine");
-        return Err(Failure::new(why).next("d-engine log accept-loss --help"));
+        return Err(Failure::new(why).next(HELP));
     }
     let check = format!("d-engine log check {shown}");
     let log = match FileStorageEngine::open(dir) {

@@ -26,7 +26,7 @@ pub(crate) enum Log {
     Inspect(Target),
     /// Verifies every log entry, the snapshots and the stored state; exits with code 1 if corruption is found
     Check(Target),
-    /// Lets a node vote again after it has discarded a damaged log tail; acknowledged writes in that tail may be lost
+    /// Lets a node with a damaged log tail or a copied directory vote without catching up; acknowledged writes may be lost
     AcceptLoss {
         /// Data directory of a stopped node, or its log directory
         #[arg(value_name = "DIR")]
@@ -72,7 +72,7 @@ pub(crate) async fn log(command: Log) -> Result<(), Failure> {
             let next = format!("d-engine log inspect {}", target.dir.display());
             damage(&view, &target.dir).map_or(Ok(()), |damage| Err(Failure::new(damage).next(next)))
         }
-        Log::AcceptLoss { dir } => accept_loss::accept_loss(&log_dir(&dir)).await,
+        Log::AcceptLoss { dir } => accept_loss::accept_loss(&dir, &log_dir(&dir)).await,
     }
 }
 

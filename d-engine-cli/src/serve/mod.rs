@@ -10,6 +10,7 @@ mod disk_fault;
 mod etcd;
 mod etcd_variables;
 mod events;
+pub(crate) mod init;
 mod ipv6;
 mod log;
 #[cfg(unix)]

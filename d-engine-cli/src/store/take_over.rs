@@ -27,12 +27,14 @@ pub(crate) struct TakeOver {
 
 pub(super) fn take_over(arguments: &TakeOver) -> Result<(), Failure> {
     let dir = &arguments.dir;
-    let names_none = || Failure::usage(format!("{} names no store on a server", dir.display())).next(HELP);
+    let names_none =
+        || Failure::usage(format!("{} is not a copy, and names no store on a server", dir.display())).next(HELP);
     let engine = d_engine::storage::engine_of(dir).or_try("d-engine --version")?.ok_or_else(names_none)?;
     available(engine)?;
     let mut config = NodeConfig::for_dir(dir).engine(engine);
     config.storage.options = arguments.options.load(engine)?;
     let takeover = if arguments.force { Takeover::Force } else { Takeover::IfCurrent };
+    let is_copy = d_engine::internal::is_copy(dir).or_try(HELP)?;
     let names = program::builder(config).take_over_stores(takeover).map_err(|error| match error {
         StartupError::Locked { path } => {
             Failure::new(format!("{path} is in use by another process; stop the node first")).next("d-engine status")
@@ -40,9 +42,11 @@ pub(super) fn take_over(arguments: &TakeOver) -> Result<(), Failure> {
         StartupError::Storage { .. } => Failure::new(error).next("d-engine config explain storage.options"),
         _ => Failure::new(error).next(HELP),
     })?;
-    if names.is_empty() {
-        return Err(names_none());
-    }
-    print_error(format_args!("{} now owns {}. Delete its other copies", dir.display(), names.join(" and ")));
+    let change = match names.is_empty() {
+        true if !is_copy => return Err(names_none()),
+        true => "replaces its original".to_owned(),
+        false => format!("owns {}", names.join(" and ")),
+    };
+    print_error(format_args!("{} now {change}. Delete its other copies", dir.display()));
     Ok(())
 }

@@ -358,7 +358,8 @@ fn an_etcd_snapshot_is_restored_with_its_revisions_versions_and_leases() {
     let cluster_of = |ran: Ran| ran.ok().rsplit(' ').next().unwrap().to_owned();
     let ran = restore(&file, 1, &members, &data);
     assert!(ran.err.contains("access control is off"), "{ran:?}");
-    assert_eq!(cluster_of(ran), cluster_of(restore(&file, 1, &members, &dir.path().join("again"))));
+    let [first, second] = [1, 2].map(|id| restore(&file, id, "1=a:1,2=b:2", &dir.path().join(id.to_string())));
+    assert_eq!(cluster_of(first), cluster_of(second));
     let server = Server::leading(&data, 1, &address);
     let found = server.json(&["get", "k"]);
     // The native API counts revisions from 0, and etcd from 1.

@@ -13,6 +13,7 @@ mod cluster;
 mod common;
 mod config;
 mod coordination;
+mod copies;
 mod demo;
 mod descriptors;
 mod disaster;

@@ -45,6 +45,8 @@ fn start_copies(cluster: &mut Cluster, ids: [usize; 2]) {
     for id in 1..=3 {
         fs::remove_dir_all(cluster.data(id)).unwrap();
         copy_dir(&copy_of(cluster, id), &cluster.data(id)).unwrap();
+        // As in a snapshot of the volume, nothing shows that this is a copy.
+        d_engine::internal::trust_copy(&cluster.data(id)).unwrap();
     }
     cluster.servers = ids.iter().map(|id| cluster.node(*id)).collect();
     eventually("a leader has committed", || cluster.run(&["get", "colour"]).code == 0);

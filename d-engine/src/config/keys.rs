@@ -83,7 +83,7 @@ sections! {
         ///
         /// Requires `join` or `seeds`, and an existing cluster. The key has no effect on a node that is already a member.
         learner: bool = false;
-        /// Declare that the cluster is new, so that its first start does not wait for calls from an existing one.
+        /// Declare that the cluster is new, so that its first start waits neither for calls from an existing one nor for `d-engine init`.
         ///
         /// Use it in tests, or for one start only. If it stays set and the initial members lose their data, they can bootstrap a
         /// second cluster next to the members that joined later.

@@ -4,6 +4,8 @@ pub(crate) mod cluster_id;
 pub(crate) mod contents;
 pub(crate) mod engine_name;
 pub(crate) mod identity_file;
+pub(crate) mod init;
+pub(crate) mod location;
 pub(crate) mod machine_name;
 pub(crate) mod members;
 pub(crate) mod quarantine;

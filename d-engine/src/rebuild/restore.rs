@@ -10,19 +10,19 @@ use super::data_check::{DataCheck, read_data};
 use super::{Making, NodeStores, RebuildError, Revisions, abandon, blocking, claim};
 use crate::NodeId;
 use crate::data_dir::cluster_id::{Facts, restored_incarnation};
+use crate::data_dir::location;
 use crate::data_dir::machine_name::{self, has_access_control, is_in_memory_snapshot, is_store_snapshot};
 use crate::data_dir::restore_marker::{self, RESTORING};
 use crate::machine::position::install_snapshot;
 use crate::snapshots::archive::Archive;
 use crate::snapshots::store::{Record, SnapshotStore};
+use crate::start::recover::boot;
 
 /// The parameters of a restore: the node to create and the members of its new cluster.
 ///
-/// Each node is restored separately, on its own machine. The ids of the cluster and its data directories are derived from the archive, the
-/// members and the cluster name, so nodes restored with the same three values form one cluster.
-///
-/// Restore each node only once. If a node later loses its data directory, restoring it again would make it forget its votes and
-/// acknowledged entries. Replace it with an empty node instead, using [`Node::replace`](crate::Node::replace).
+/// Each node is restored separately, on its own machine. Nodes that are restored with the same archive, members and cluster name form one
+/// cluster. Each votes only once it has heard from all the others, or has caught up with a leader, so restoring a node again is safe.
+/// A node that is restored alone always founds a different cluster.
 #[derive(Debug, Clone)]
 pub struct Restore {
     node: NodeId,
@@ -125,8 +125,12 @@ impl Restore {
     }
 
     /// The configuration of the new cluster; the settings are the old one's.
-    fn membership(&self, archive: &Archive) -> Membership {
+    fn membership(&self, archive: &Archive) -> Result<Membership, RebuildError> {
         let mut facts = Facts::new("d-engine: id of a restored cluster, version 1");
+        // A sole voter asks nobody, so it must not pass for a member of the cluster that an earlier restore has grown into.
+        if self.members.len() == 1 {
+            facts.add(&boot()?.cluster.to_le_bytes());
+        }
         facts.add(archive.checksum().as_ref());
         for (node, address) in &self.members {
             facts.add(&node.to_le_bytes());
@@ -146,7 +150,7 @@ impl Restore {
             Member::new(*node, restored_incarnation(cluster, *node), address, MemberKind::Voter)
         };
         let settings = archive.head().metadata.membership.settings;
-        Membership::new(cluster, self.members.iter().map(member).collect(), settings)
+        Ok(Membership::new(cluster, self.members.iter().map(member).collect(), settings))
     }
 }
 
@@ -178,8 +182,8 @@ pub async fn restore(
             return Err(RebuildError::TooNew { found, known });
         }
         let has_existed = dir.exists();
+        let membership = request.membership(&archive)?;
         claim(&dir)?;
-        let membership = request.membership(&archive);
         let mut created = None;
         let made = NodeStores::open_new(&dir, open).map_err(failed).and_then(|stores| {
             created = stores.created_in(&dir).map_err(failed)?;
@@ -260,6 +264,10 @@ fn fill(making: Making<'_>, mut archive: Archive, request: &Restore) -> Result<N
     if request.access_off || revisions != Revisions::Keep {
         making.adjust(request.access_off, revisions).map_err(failed)?;
         at = making.take_snapshot(&snapshots, at).map_err(failed)?;
+    }
+    if request.members.len() > 1 {
+        // An earlier restore may have created the same member.
+        location::mark_as_replacement(making.dir).map_err(failed)?;
     }
     making.finish(at, at.term, &names.state_machine).map_err(failed)?;
     Ok(NewCluster { cluster, at, revisions, is_unverified: found != DataCheck::Verified, items: None })

@@ -1,7 +1,7 @@
 //! The file `NODE_CLAIM`, in which a store's directory records the claims that it has made.
 //!
-//! The file records its own inode number and birth time, which a rename or a remount keeps, and a copy does not. It is therefore written
-//! in place, which also needs no free space. Its lines have a fixed length, so that none spans two sectors:
+//! The file records its own [identity](FileId). It is therefore written in place, which also needs no free space. Its lines have a fixed
+//! length, so that none spans two sectors:
 //!
 //! ```text
 //! VERSION CHECKSUM_OF_THE_STORE'S_NAME INODE BIRTH_TIME
@@ -10,17 +10,16 @@
 //!
 //! The place is a checksum of the machine's boot ID and of the device, and 0 once the run has ended cleanly.
 
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
 
 use d_engine_core::directory::private_file;
 use d_engine_core::{Result, checksum};
 
 use super::label::Token;
+use crate::util::file_id::FileId;
 use crate::util::fs::{device, io_error, read_optional, sync_dir, write_synced};
-use crate::util::os::inode;
 
 pub(super) const FILE: &str = "NODE_CLAIM";
 const VERSION: u64 = 1;
@@ -44,13 +43,6 @@ struct Run {
     place: u64,
 }
 
-/// A part is 0 if the system does not report it.
-#[derive(Clone, Copy)]
-struct FileId {
-    inode: u64,
-    born_ns: u64,
-}
-
 impl ClaimFile {
     /// Returns `None` if the file is missing, is unreadable, or is left from another store than `name`.
     pub(super) fn read(dir: &Path, name: &str) -> Result<Option<Self>> {
@@ -61,7 +53,7 @@ impl ClaimFile {
         if store != u64::from(checksum(&[name.as_bytes()])) {
             return Ok(None);
         }
-        let actual = FileId::of(&path.metadata().map_err(io_error("reading", &path))?);
+        let actual = FileId::of(&path)?;
         let runs = (0..RUNS_MAX).map(|_| lines.next().and_then(parse).unwrap_or([0; 4]));
         let runs = runs.map(|[order, run, count, place]| Run { order, last: Token { run, count }, place }).collect();
         Ok(Some(Self { path, store, recorded: FileId { inode, born_ns }, actual, runs }))
@@ -75,20 +67,14 @@ impl ClaimFile {
         let file = private_file().write(true).create_new(true).open(&path);
         write_synced(file, &path, line(&[]).repeat(1 + RUNS_MAX))?;
         sync_dir(dir)?;
-        let actual = FileId::of(&path.metadata().map_err(io_error("reading", &path))?);
+        let actual = FileId::of(&path)?;
         let runs = vec![Run::default(); RUNS_MAX];
         let created = Self { path, store: checksum(&[name.as_bytes()]).into(), recorded: actual, actual, runs };
         created.make_original().map(|()| created)
     }
 
     pub(super) fn is_copy(&self) -> bool {
-        let Self { recorded, actual, .. } = self;
-        let has_birth_times = recorded.born_ns != 0 && actual.born_ns != 0;
-        if has_birth_times && recorded.born_ns != actual.born_ns {
-            return true;
-        }
-        // Linux cannot copy a birth time, and some of its file systems renumber their inodes when they are mounted.
-        !(has_birth_times && cfg!(target_os = "linux")) && recorded.inode != actual.inode
+        !self.recorded.is(self.actual)
     }
 
     /// Durably records that this file is not a copy.
@@ -135,13 +121,6 @@ impl ClaimFile {
             file.sync_all()
         };
         write().map_err(io_error("writing", &self.path))
-    }
-}
-
-impl FileId {
-    fn of(file: &Metadata) -> Self {
-        let born = file.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-        Self { inode: inode(file), born_ns: born.map_or(0, |since| since.as_nanos() as u64) }
     }
 }
 

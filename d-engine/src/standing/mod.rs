@@ -75,7 +75,7 @@ impl Layout {
         }
     }
 
-    fn is_alone(&self) -> bool {
+    pub(crate) fn is_alone(&self) -> bool {
         self.addresses().is_empty()
     }
 

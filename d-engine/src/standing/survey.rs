@@ -173,7 +173,7 @@ impl Others {
     }
 
     #[cfg(not(feature = "server"))]
-    async fn ask(&self, _address: &str) -> Vec<Result<Other>> {
+    pub(crate) async fn ask(&self, _address: &str) -> Vec<Result<Other>> {
         Vec::new()
     }
 }

@@ -8,6 +8,7 @@
 //! | [`markers`] | The markers | Any repair |
 //! | [`backend`] | The labels, and which files exist | Opening or creating the log |
 //! | [`log`] | The hard state, and whether the log is empty | Opening the state, and founding or joining a cluster |
+//! | [`founding`] | The settings, and that no cluster has called | Founding a cluster alone |
 //! | [`state`] | The cluster that the state records | Changing the state |
 //! | [`history`], [`progress`] | The log, the snapshots and the state's position | Running consensus |
 //!
@@ -19,9 +20,10 @@
 use std::path::Path;
 
 use d_engine_api::PartNames;
-use d_engine_core::{Error, HardState, LogSummary};
+use d_engine_core::{Error, HardState, LogSummary, StoreLocation};
 use d_engine_raft::{Restored, StartError};
 
+use super::copies::take_over_advice;
 use super::sources::Sources;
 use crate::backend::AnyBackend;
 use crate::config::Engine;
@@ -29,20 +31,23 @@ use crate::damage::{Damage, Marker, Stage, ahead};
 use crate::data_dir::contents::check_unused;
 use crate::data_dir::engine_name::{label_of, name_of, unknown_engine};
 use crate::data_dir::identity_file::{Expected, check_cluster};
+use crate::data_dir::init::is_initialised;
+use crate::data_dir::location::Copied;
 use crate::data_dir::traces::{self, Log};
 use crate::data_dir::{machine_name, restore_marker};
 use crate::error::{REBUILD_REMEDY, StartupStep};
 use crate::file_names::{INCOMING, KV, LOG};
 use crate::{NodeConfig, StartupError};
 
-/// Refuses a directory that an offline operation has marked, or whose repair is not allowed. Returns the marker of a repair that has
-/// steps left which need the stores to be closed.
+/// Refuses a directory that an offline operation has marked, that shares its stores, or whose repair is not allowed. Returns the marker of a
+/// repair that has steps left which need the stores to be closed.
 pub(super) fn markers(sources: &Sources, config: &NodeConfig) -> Result<Option<Marker>, StartupError> {
     let dir = &config.node.data_dir;
     restore_marker::check(dir)?;
     if sources.is_volatile(config) {
         return Ok(None);
     }
+    copy(sources, config)?;
     let Some(marker) = read_marker(config)?.filter(|marker| is_due(dir, marker)) else { return Ok(None) };
     repair(dir, &marker)?;
     if matches!(marker.stage, Stage::Found(Damage::Diverged | Damage::Lost)) && !config.repair.automatic {
@@ -56,6 +61,39 @@ pub(super) fn markers(sources: &Sources, config: &NodeConfig) -> Result<Option<M
         return Err(StartupError::Damaged { why });
     }
     Ok(Some(marker))
+}
+
+/// Refuses a copy that could write to its original's stores. Those on a server have [claims](crate::remote::claims) of their own.
+fn copy(sources: &Sources, config: &NodeConfig) -> Result<(), StartupError> {
+    let dir = &config.node.data_dir;
+    let Some(copy) = read_copy(dir)? else { return Ok(()) };
+    let path = dir.display().to_string();
+    if let Some(file) = copy.shared_file() {
+        let why = format!(
+            "{path} is a copy, but {} is a link to a file of another directory, which the node would change too. Delete the \
+             other directory, or copy the contents, as `cp -aL` does",
+            file.display()
+        );
+        return Err(StartupError::NotOwner { path, why });
+    }
+    let backend = select_backend(sources, config).ok().map(|(backend, _)| backend);
+    let is_opened = sources.storage.is_none() || sources.opens_kv();
+    match backend.filter(|it| is_opened && matches!((it.store_location)(), StoreLocation::Unknown)) {
+        Some(backend) if !copy.is_replacement() => {
+            let why = format!(
+                "{path} is a copy, and may share its stores with the original, because the backend \"{}\" does not implement \
+                 Backend::store_location. If it replaces the original, {}",
+                backend.name,
+                take_over_advice(dir)
+            );
+            Err(StartupError::NotOwner { path, why })
+        }
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn read_copy(dir: &Path) -> Result<Option<Copied>, StartupError> {
+    Copied::find(dir).map_err(StartupStep::OpeningDirectory.failed())
 }
 
 pub(super) fn read_marker(config: &NodeConfig) -> Result<Option<Marker>, StartupError> {
@@ -148,6 +186,15 @@ pub(super) fn log(
 ) -> Result<(), StartupError> {
     check_cluster(dir, cluster_of(hard_state), expected)?;
     if is_empty { traces::check(dir, Log::Empty(hard_state)) } else { Ok(()) }
+}
+
+/// Refuses to found a cluster alone where other machines can reach it, unless the operator has said so. The node's volume may be missing.
+pub(super) fn founding(config: &NodeConfig) -> Result<(), StartupError> {
+    let dir = &config.node.data_dir;
+    if config.is_for_other_machines() && !config.cluster.new && !is_initialised(dir) {
+        return Err(StartupError::NoCluster { path: dir.display().to_string() });
+    }
+    Ok(())
 }
 
 /// Returns 0 if the node belongs to no cluster yet.

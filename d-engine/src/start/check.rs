@@ -8,15 +8,17 @@ use d_engine_raft::Restored;
 
 use super::inspect::{Inspection, Log};
 use super::sources::Sources;
-use super::{admit, ports};
+use super::{admit, copies, ports};
 use crate::config::Engine;
 use crate::damage::Stage;
 use crate::data_dir::identity_file::Expected;
+use crate::data_dir::traces;
 use crate::error::StartupStep;
 use crate::file_names::{KV, LOG};
 use crate::remote::Remote;
 use crate::remote::claims::Claim;
 use crate::snapshots::store::check::{is_interrupted, verify};
+use crate::standing::Layout;
 use crate::util::fs::{io_error, parent};
 use crate::{NodeConfig, StartupError};
 
@@ -40,6 +42,8 @@ pub enum Unchecked {
     State,
     /// A repair or the installation of a snapshot was interrupted, and the start completes it first.
     Interrupted,
+    /// The node has no cluster, and would not [found one](StartupError::NoCluster). Only a start hears whether a cluster calls it.
+    Founding,
 }
 
 impl fmt::Display for Unchecked {
@@ -50,6 +54,9 @@ impl fmt::Display for Unchecked {
                 "the state was not checked; only a start detects one that is damaged, too old or another cluster's"
             }
             Self::Interrupted => "an interrupted repair or snapshot installation was not checked; a start completes it",
+            Self::Founding => {
+                "this node has no cluster, and waits for one to call it; to found one, run `d-engine init`"
+            }
         })
     }
 }
@@ -99,6 +106,13 @@ fn directory(sources: &Sources, config: &NodeConfig, unchecked: &mut Vec<Uncheck
         admit::checkpoint(dir, purged, log.map(|log| admit::cluster_of(log.hard_state)))?;
     }
     let found = found.map_err(StartupStep::OpeningLog.failed())?;
+    let has_cluster = match &found.log {
+        Some(log) => admit::cluster_of(log.hard_state) != 0,
+        None => !traces::has_no_files(dir, LOG),
+    };
+    if !has_cluster && expected.is_none() && Layout::of(config).is_alone() && admit::founding(config).is_err() {
+        unchecked.push(Unchecked::Founding);
+    }
     let Some(log) = &found.log else {
         unchecked.extend([Unchecked::Log, Unchecked::State]);
         return Ok(());
@@ -113,7 +127,13 @@ fn directory(sources: &Sources, config: &NodeConfig, unchecked: &mut Vec<Uncheck
         unchecked.push(Unchecked::Interrupted);
     } else {
         let raft = NodeConfig::new(node_id(config, log), dir).raft_config();
-        admit::history(dir, &raft, &restored(&found, log)?, log.is_in_doubt)?;
+        let restored = restored(&found, log)?;
+        admit::history(dir, &raft, &restored, log.is_in_doubt)?;
+        let logged = restored.log.memberships.last().map(|(_, membership)| membership);
+        let membership = logged.or(restored.snapshot.as_ref().map(|(_, membership)| membership));
+        if let Some((copy, membership)) = admit::read_copy(dir)?.zip(membership) {
+            copies::check_address(&copy, config, raft.node, membership)?;
+        }
     }
     admit::progress(dir, log.hard_state, &log.summary, log.is_in_doubt)
 }

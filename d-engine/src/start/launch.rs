@@ -49,7 +49,7 @@ pub(super) fn launch(setup: Setup, prepared: Prepared, listener: Option<Listener
     let Opened { storage, machine, dir, store_dirs, own_stores, claims, .. } = stores;
     let Storage { log, is_volatile, survives_power_loss, never_waits, .. } = storage;
     let Environment { shutdown, router, clock, disk_delay, .. } = environment;
-    let Prepared { recovered, meta: remembered, journal, versions, initial_state, replay_guard } = prepared;
+    let Prepared { recovered, meta: remembered, journal, versions, initial_state, replay_guard, location } = prepared;
     let meta: Arc<dyn MetaStore> = Arc::<RememberedMeta>::clone(&remembered);
     let (core, snapshots, names) = (recovered.core, recovered.snapshots, recovered.names);
     let applied = Arc::new(AtomicU64::new(recovered.applied.at.index));
@@ -75,6 +75,7 @@ pub(super) fn launch(setup: Setup, prepared: Prepared, listener: Option<Listener
     let mut state_files = StateFiles::new(dir.as_ref().map(|dir| dir.path().to_path_buf()), Arc::clone(&snapshots));
     state_files.own_stores = own_stores;
     state_files.claims = claims;
+    state_files.location = location;
     state_files.copies_snapshots = machine.link().is_some_and(|link| link.copies_snapshots);
     let node = Arc::new_cyclic(|node| {
         Running::new(NodeParts {

@@ -16,6 +16,7 @@ mod access_replay;
 pub(crate) mod admit;
 #[cfg(feature = "embedded")]
 pub(crate) mod check;
+mod copies;
 pub(crate) mod guest;
 #[cfg(feature = "embedded")]
 mod inspect;
@@ -111,7 +112,12 @@ pub(crate) async fn start(mut config: NodeConfig, sources: Sources, environment:
 /// Opens the stores and runs the node on them. After a failure, they are closed again.
 async fn attempt(opener: &mut Opener, environment: &Environment, attempts: &mut Attempts) -> Started {
     let opening = opener.clone();
-    let stores = blocking(StartupStep::OpeningDirectory.phrase(), move || opening.open(Purpose::Start)).await?;
+    let open = move || {
+        let stores = opening.open(Purpose::Start)?;
+        stores.dir.iter().try_for_each(|dir| copies::separate_if_empty(dir.path(), &stores.storage))?;
+        Ok(stores)
+    };
+    let stores = blocking(StartupStep::OpeningDirectory.phrase(), open).await?;
     opener.dir.clone_from(&stores.dir);
     let is_machine_given = opener.sources.is_machine_given();
     attempts.note_opened(is_machine_given);

@@ -8,13 +8,14 @@ use tokio::runtime::Handle;
 
 use super::open::Opened;
 use super::recover::{Recovered, Stores, recover, stopping_on_failure};
-use super::{Setup, admit};
+use super::{Setup, admit, copies};
 use crate::StartupError;
 use crate::apply::initial_state::InitialState;
 use crate::apply::replay_guard::{ReplayGuard, State};
 use crate::damage::progress::ProgressFile;
 use crate::damage::{Journal, Marker, Method, Stage, ahead};
 use crate::data_dir::identity_file::Expected;
+use crate::data_dir::location::Location;
 use crate::data_dir::{machine_name, restore_marker, second_cluster, stale};
 use crate::disk::hard_state::RememberedMeta;
 use crate::error::StartupStep;
@@ -30,6 +31,7 @@ pub(super) struct Prepared {
     pub(super) versions: Versions,
     pub(super) initial_state: Option<InitialState>,
     pub(super) replay_guard: Option<ReplayGuard>,
+    pub(super) location: Option<Arc<Location>>,
 }
 
 /// Starts the state machine, and stops it again after a failure. Blocks.
@@ -46,6 +48,11 @@ pub(super) fn prepare(setup: &Setup, runtime: &Handle) -> Result<Prepared, Start
     let recovered = recover(config, Stores { log, meta: &*meta, machine, dir: path }, &*environment.clock, runtime)?;
     stopping_on_failure(machine, || {
         check_flush(machine)?;
+        let status = recovered.core.status(environment.clock.now());
+        if let Some(copy) = recovered.copy.as_ref().filter(|_| environment.router.is_none()) {
+            copies::check_address(copy, config, status.node, &status.membership)?;
+            runtime.block_on(copies::check_original_is_down(copy, config, &status))?;
+        }
         let mut journal = path.map(Journal::open).unwrap_or_default();
         // This also proves that the snapshots and the journal were opened in the same directory as the stores.
         check_dirs()?;
@@ -60,7 +67,6 @@ pub(super) fn prepare(setup: &Setup, runtime: &Handle) -> Result<Prepared, Start
         }
         machine.prepare_to_serve().map_err(StartupStep::StartingMachine.failed())?;
 
-        let status = recovered.core.status(environment.clock.now());
         let Identity { node, incarnation, .. } = status.identity;
         let existing = dir.as_ref().filter(|dir| dir.path().is_dir());
         // From here on, the node writes files that are traces of a hard state (`data_dir/traces.rs`).
@@ -80,9 +86,11 @@ pub(super) fn prepare(setup: &Setup, runtime: &Handle) -> Result<Prepared, Start
         let initial_state = measure_initial_state(machine, &recovered, dir.as_ref(), incarnation);
         let initial_state = initial_state.map_err(StartupStep::StartingMachine.failed())?;
         claims.iter().try_for_each(|claim| claim.begin(Holder::of(&status)))?;
+        let location = existing.map(|dir| Arc::new(Location::new(dir.clone(), config.advertised())));
+        location.iter().for_each(|location| location.renew(&status));
         let state = State { machine, log, snapshots: &recovered.snapshots, runtime };
         let replay_guard = dir.as_ref().and_then(|dir| ReplayGuard::begin(dir, &state, applied));
-        Ok(Prepared { recovered, meta, journal, versions, initial_state, replay_guard })
+        Ok(Prepared { recovered, meta, journal, versions, initial_state, replay_guard, location })
     })
 }
 

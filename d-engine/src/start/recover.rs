@@ -15,6 +15,7 @@ use crate::apply::initial_state::{self, Outline};
 use crate::apply::replay_guard::{ReplayGuard, State};
 use crate::apply::snapshots::Label;
 use crate::damage::{Marker, Stage, ahead, lineage, reached, unless_panic};
+use crate::data_dir::location::Copied;
 use crate::data_dir::{cluster_id, machine_name, restore_marker};
 use crate::error::StartupStep;
 use crate::file_names::{INITIAL_STATE, READ_ONLY, SNAPSHOTS};
@@ -44,6 +45,7 @@ pub(crate) struct Recovered {
     pub(crate) repair: Option<Marker>,
     /// Set if an earlier run has stopped as ahead of its leader. The core has then failed for this reason.
     pub(crate) ahead: Option<String>,
+    pub(crate) copy: Option<Copied>,
 }
 
 /// What a node keeps its state in.
@@ -115,7 +117,12 @@ pub(crate) fn recover(
         boot.cluster = cluster_id::founded(boot.cluster, unix_time_ms());
         let log = restored.log.clone();
         let mut core = Driver::new(raft, restored, boot, clock.now())?;
-        if stores.log.is_in_doubt() {
+        let copy = stores.dir.map_or(Ok(None), admit::read_copy)?;
+        // Only the doubt about a damaged tail makes a sole voter wait.
+        let waits_alone = stores.log.is_in_doubt() && core.status(clock.now()).membership.voters().count() == 1;
+        if copy.is_some() && !waits_alone {
+            core.handle(clock.now(), Input::Copy);
+        } else if stores.log.is_in_doubt() {
             tracing::warn!(
                 "the log is in doubt, because a damaged tail was discarded; this node stays out of elections for now"
             );
@@ -126,7 +133,19 @@ pub(crate) fn recover(
         if let Some(why) = ahead.clone() {
             core.handle(clock.now(), Input::StorageFailed { why });
         }
-        Ok(Recovered { core, hard_state, log, snapshots, applied, access_floor, names, is_name_missing, repair, ahead })
+        Ok(Recovered {
+            core,
+            hard_state,
+            log,
+            snapshots,
+            applied,
+            access_floor,
+            names,
+            is_name_missing,
+            repair,
+            ahead,
+            copy,
+        })
     })
 }
 

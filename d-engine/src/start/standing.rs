@@ -8,7 +8,7 @@ use d_engine_api::NodeStatus;
 use d_engine_core::{HardState, Identity};
 use d_engine_raft::NodeId;
 
-use super::admit::read_marker;
+use super::admit::{self, read_marker};
 use super::recover::boot;
 use super::{Environment, Setup};
 use crate::config::IdOrigin;
@@ -85,6 +85,9 @@ pub(super) async fn resolve(setup: &Setup) -> Result<NodeConfig, StartupError> {
         let why = "cluster.learner is set, but this node is empty and is the only seed, so it would become a cluster's first voter. \
             Add the cluster's members to cluster.seeds, or unset cluster.learner";
         return Err(StartupError::Conflict { why: why.to_owned() });
+    }
+    if is_durable && router.is_none() && join.is_none() && layout.is_alone() {
+        admit::founding(config)?;
     }
     let id = resolved.node.id;
     if config.has_seeds() && join.is_none() {

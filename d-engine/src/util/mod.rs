@@ -2,6 +2,7 @@
 
 pub(crate) mod clock;
 pub(crate) mod combiner;
+pub(crate) mod file_id;
 pub(crate) mod fs;
 #[cfg_attr(unix, path = "os/unix.rs")]
 #[cfg_attr(windows, path = "os/windows.rs")]

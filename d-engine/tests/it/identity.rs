@@ -2,7 +2,6 @@
 #![cfg(all(feature = "server", feature = "embedded"))]
 
 use std::fs;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,7 +10,7 @@ use d_engine::file::{FileKvStore, FileStorageEngine};
 use d_engine::{Error, KvStateMachine, Node, NodeConfig, Operation, StartupError};
 
 use crate::support::faulty::{Fault, FaultyEngine, Step};
-use crate::support::{OverTcp, WITHIN, builder, eventually, make_leader, purge_beyond, shut_down, until};
+use crate::support::{OverTcp, WITHIN, builder, clone_volume, eventually, make_leader, purge_beyond, shut_down, until};
 
 /// Three founders with one acknowledged write, and a spare address.
 struct Three {
@@ -112,16 +111,6 @@ async fn until_failure(node: &Node, kind: FailureKind) -> String {
     node.status().failure.unwrap()
 }
 
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        match entry.path().is_dir() {
-            true => copy(&entry.path(), &to.join(entry.file_name())),
-            false => drop(fs::copy(entry.path(), to.join(entry.file_name())).unwrap()),
-        }
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_returned_volume_is_set_aside_and_rejoins() {
     let (three, mut nodes) = Three::start(true).await;
@@ -171,7 +160,7 @@ async fn a_superseded_directory_elsewhere_neither_locks_out_nor_evicts_the_membe
 async fn a_copy_of_a_running_member_stops_and_raises_an_alarm_while_it_runs() {
     let (three, mut nodes) = Three::start(true).await;
     shut_down(nodes.pop()).await;
-    copy(&three.places.directory(3), &three.places.directory(4));
+    clone_volume(&three.places.directory(3), &three.places.directory(4));
     nodes.push(start(three.config(3)).await);
     has_the_write(&nodes[2]).await;
     let alarms = || nodes.iter().flat_map(|node| node.report().duplicates).collect::<Vec<_>>();
@@ -215,7 +204,7 @@ async fn a_failed_process_leaves_its_identity_to_a_healthy_one_on_its_data() {
     until("the node reports its failure", has_reported).await;
     assert!(failing.status().failure.unwrap().contains("the disk is broken"));
 
-    copy(&dir, &three.places.directory(4));
+    clone_volume(&dir, &three.places.directory(4));
     nodes.push(start(three.elsewhere(3)).await);
     assert_eq!(eventually(|| nodes[2].get("later")).await.value.unwrap(), "yes");
     assert!(nodes.iter().all(|node| node.report().duplicates.is_empty()));

@@ -111,6 +111,8 @@ impl Setup {
         until("the files are copied", || copy_dir(&dir, &crashed).inspect_err(|_| remove(&crashed)).is_ok()).await;
         shut_down(nodes).await;
         fs::rename(dir, root.path().join("stopped")).unwrap();
+        // The cases copy these directories, but stand for the originals.
+        names(root.path()).iter().for_each(|name| d_engine::internal::trust_copy(&root.path().join(name)).unwrap());
         root
     }
 

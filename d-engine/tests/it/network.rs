@@ -247,7 +247,7 @@ async fn a_cluster_works_over_streams_that_close_in_a_frame() {
 async fn a_node_joins_although_every_dial_takes_three_seconds() {
     let site = Site::new(Quirk::SlowToDial);
     let first = NodeConfig::for_dir(site.dir.path().join("0")).advertise(ADDRESSES[0]);
-    let first = ready(builder(first).network(&site.networks[0])).await;
+    let first = ready(builder(first.new_cluster()).network(&site.networks[0])).await;
     let second = ready(builder(site.config(1).seeds([ADDRESSES[0]])).network(&site.networks[1])).await;
     assert_eq!(second.status().cluster, first.status().cluster);
 }

@@ -5,10 +5,9 @@ use std::fs;
 
 use d_engine::cluster::FailureKind;
 use d_engine::{Node, NodeConfig, StartupError};
-use d_engine_core::directory::copy_dir;
 use futures_util::future::join_all;
 
-use crate::support::{OverTcp, builder, eventually, purge_beyond, shut_down, until};
+use crate::support::{OverTcp, builder, clone_volume, eventually, purge_beyond, shut_down, until};
 
 fn config(places: &OverTcp, id: u64) -> NodeConfig {
     let mut config = places.founder(id).new_cluster().automatic_repair(true);
@@ -35,7 +34,7 @@ async fn a_member_that_is_ahead_keeps_its_data_although_the_leader_has_purged_pa
     paint(&nodes, "blue").await;
     shut_down(nodes).await;
     for id in [1, 2] {
-        copy_dir(&places.directory(id), &copy(id)).unwrap();
+        clone_volume(&places.directory(id), &copy(id));
     }
     let nodes = start(&places, &[1, 2, 3]).await;
     paint(&nodes, "red").await;

@@ -12,7 +12,7 @@ use d_engine::{Backend, Error, KvStore as _, Node, NodeBuilder, NodeConfig, Star
 use tempfile::TempDir;
 
 use crate::support::hooked::{HookedStore, StoreHooks};
-use crate::support::{builder, ready, until};
+use crate::support::{builder, clone_volume, ready, until};
 
 const KEYS: usize = 8;
 
@@ -63,7 +63,7 @@ fn unseal(dir: &Path) {
 
 fn copy_of(dir: &TempDir) -> TempDir {
     let copy = tempfile::tempdir().unwrap();
-    copy_dir(dir.path(), copy.path()).unwrap();
+    clone_volume(dir.path(), copy.path());
     copy
 }
 
@@ -155,6 +155,17 @@ async fn a_backend_that_loses_old_keys_in_a_crash_keeps_them_only_with_the_const
     fs::write(dir.path().join("kv/crashed"), "").unwrap();
     assert_eq!(keys_in::<Weak<false>>(copy_of(&dir).path()).await, KEYS - 1);
     assert_eq!(keys_in::<Weak<true>>(dir.path()).await, KEYS);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backend_that_does_not_say_where_its_stores_are_starts_on_a_copy_only_after_a_takeover() {
+    let original = stopped::<Weak<true>>().await;
+    let copy = tempfile::tempdir().unwrap();
+    copy_dir(original.path(), copy.path()).unwrap();
+    let refusal = on::<Weak<true>>(copy.path()).start().await.unwrap_err();
+    assert!(refusal.to_string().contains("Backend::store_location"), "{refusal}");
+    on::<Weak<true>>(copy.path()).take_over_stores(d_engine::recovery::Takeover::IfCurrent).unwrap();
+    assert_eq!(keys_in::<Weak<true>>(copy.path()).await, KEYS);
 }
 
 #[tokio::test(flavor = "multi_thread")]

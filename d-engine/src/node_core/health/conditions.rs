@@ -275,7 +275,10 @@ impl NodeCore {
     /// Why this node stays out of elections, and what would end that, if its log is in doubt.
     fn doubt(&self, status: &Status) -> Option<String> {
         let (node, doubt) = (status.node, status.doubt.as_ref()?);
-        let cause = format!("node {node} has discarded a damaged log tail that may have held acknowledged writes");
+        let cause = match doubt.is_copy {
+            true => format!("node {node} runs on a copied or restored directory, which may lack acknowledged writes"),
+            false => format!("node {node} has discarded a damaged log tail that may have held acknowledged writes"),
+        };
         if status.leader.is_some() {
             return Some(format!("{cause}, and stays out of elections until the leader has brought it up to date"));
         }

@@ -4,6 +4,7 @@ mod checks;
 mod claims;
 mod directory;
 mod lineage;
+mod location;
 mod repair_stop;
 mod scrub;
 mod verdict;
@@ -19,7 +20,6 @@ use super::NodeCore;
 use super::reports::Reports;
 use super::tasks::{Rounds, Subject};
 use checks::CheckRequest;
-pub(super) use claims::renew_at_shutdown;
 use repair_stop::Reader;
 pub(crate) use scrub::Scrubbed;
 
@@ -46,6 +46,7 @@ impl Integrity {
         let weak = || Arc::downgrade(self);
         if let Some(dir) = dir {
             node.spawn(lineage::record(Rounds::of(node)));
+            node.spawn(location::renew(Rounds::of(node), node.view.status().doubt.is_some()));
             node.spawn(directory::watch(Arc::downgrade(node), dir, store_dirs));
         }
         if !node.state_files.claims.is_empty() {
@@ -71,4 +72,10 @@ impl Subject for Integrity {
     fn core(&self) -> &NodeCore {
         &self.core
     }
+}
+
+/// Makes every copy of the data directory that was taken during this run out of date.
+pub(super) async fn renew_at_shutdown(node: &NodeCore) {
+    location::renew_at_shutdown(node).await;
+    claims::renew_at_shutdown(node).await;
 }

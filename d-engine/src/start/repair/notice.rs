@@ -1,4 +1,4 @@
-//! Tells `status` and `doctor` why a node cannot start while it waits for a repair, for disk space or for its store.
+//! Tells `status` and `doctor` why a node cannot start while it waits for a repair, for disk space, for its store or for `init`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -64,6 +64,7 @@ impl RepairNotice {
                 let kind = if is_read_only { FailureKind::ReadOnly } else { FailureKind::Backend };
                 (kind, format!("this node will start once its store is available: {error}"))
             }
+            StartupError::NoCluster { .. } => (FailureKind::Other, error.to_string()),
             StartupError::RepairPending { .. } => (FailureKind::Damaged, error.to_string()),
             StartupError::Storage { source, .. } if kind_of(source) == FailureKind::DiskFull => (
                 FailureKind::DiskFull,

@@ -135,6 +135,12 @@ impl OverTcp {
     }
 }
 
+/// Copies a data directory as a snapshot of its volume does, so that nothing shows it to be a copy.
+pub fn clone_volume(from: &std::path::Path, to: &std::path::Path) {
+    d_engine_core::directory::copy_dir(from, to).unwrap();
+    d_engine::internal::trust_copy(to).unwrap();
+}
+
 pub async fn shut_down(nodes: impl IntoIterator<Item = Node>) {
     for node in nodes {
         node.shutdown().await.unwrap();

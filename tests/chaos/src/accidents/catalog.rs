@@ -5,6 +5,7 @@
 use std::io;
 use std::time::Duration;
 
+use super::copies;
 use super::housekeeping;
 use super::local_snapshots;
 use super::long_view;
@@ -58,6 +59,7 @@ pub(super) enum Harm {
     /// Also erases the identity file.
     Reinstalled,
     Damaged,
+    /// The last write is damaged, or missing from an older copy.
     DamagedTail,
     /// The state in memory is wrong, and no checksum shows it.
     Diverged,
@@ -102,6 +104,7 @@ pub(super) const ACCIDENTS: &[Accident] = &[
     },
     Accident { name: "housekeeping", begin: All(housekeeping::read_copies), end: All(housekeeping::prune), ..PLAIN },
     Accident { name: "started-copy", begin: All(housekeeping::start_copies), end: All(housekeeping::prune), ..PLAIN },
+    Accident { name: "moved", begin: All(copies::move_directories), ..PLAIN },
     Accident {
         name: "long-view",
         begin: All(long_view::grow_file),
@@ -156,6 +159,14 @@ pub(super) const ACCIDENTS: &[Accident] = &[
         begin: All(local_snapshots::roll_back),
         harm: Harm::Damaged,
         needs_local_snapshots: true,
+        ..PLAIN
+    },
+    Accident {
+        name: "put-back",
+        begin: All(copies::put_back),
+        end: All(scripts::return_witness),
+        harm: Harm::DamagedTail,
+        hits_all: true,
         ..PLAIN
     },
     Accident {

@@ -11,6 +11,7 @@ use std::{fs, io};
 use d_engine_core::directory::copy_dir;
 use d_engine_harness::processes::{Lifetime, Process};
 
+use super::copies::copy_blocks;
 use super::findings::Rule;
 use super::rig::storage_options;
 use super::site::Site;
@@ -42,12 +43,13 @@ pub(super) fn read_copies(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
     Ok(())
 }
 
-/// Starts a copy of each directory while its node is stopped. Once the node is back, starts the copy again, and a clone of its volume.
+/// Starts a copy of each directory on another port while its node is stopped, and again once the node is back. With stores on a server,
+/// it then starts a clone of the volume too.
 ///
 /// The usual checks find what a refused start has changed nevertheless.
 pub(super) fn start_copies(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
     if storage_options().next().is_none() {
-        return Ok(());
+        return nodes.iter().try_for_each(|node| start_local_copies(site, *node));
     }
     for &node in nodes {
         let desk = tempfile::tempdir_in(&site.rig.directory)?;
@@ -59,7 +61,7 @@ pub(super) fn start_copies(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
         if has_store {
             copy_dir(&data, &copy)?;
             clone_volume(&data, &clone)?;
-            expect_refusal(site, node, &copy)?;
+            expect_refusal(site, node, &copy, "store take-over")?;
         }
         site.machine(node).power_on()?;
         // In a pair, the node may return with another directory, and leave the clone current.
@@ -67,16 +69,32 @@ pub(super) fn start_copies(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
         let claim = |dir: &Path| fs::read_to_string(dir.join("kv").join(CLAIM)).unwrap_or_default();
         let names_store = |dir: &Path| claim(dir).split(' ').nth(1).map(str::to_owned);
         if has_store && is_back && names_store(&data) == names_store(&copy) {
-            expect_refusal(site, node, &copy)?;
-            expect_refusal(site, node, &clone)?;
+            expect_refusal(site, node, &copy, "store take-over")?;
+            expect_refusal(site, node, &clone, "store take-over")?;
         }
     }
     Ok(())
 }
 
+/// One of the copies consists of hard links.
+fn start_local_copies(site: &mut Site, node: Id) -> io::Result<()> {
+    site.machine(node).power_off()?;
+    let data = site.machine(node).data();
+    let [copy, linked] = ["copy", "linked"].map(|name| data.with_file_name(name));
+    copy_dir(&data, &copy)?;
+    expect_refusal(site, node, &copy, "store take-over")?;
+    let is_linked = Command::new("cp").arg("-al").args([&data, &linked]).status()?.success();
+    site.omit_unless(is_linked, "a copy with hard links");
+    expect_refusal(site, node, &linked, "is a link")?;
+    site.machine(node).power_on()?;
+    site.attempt("the return of the original", |site| site.is_ready(node))?;
+    expect_refusal(site, node, &copy, "store take-over")?;
+    [copy, linked].iter().try_for_each(fs::remove_dir_all)
+}
+
 /// Unlike a copy, a clone has claim files with the inode number and the birth time that they record in their first line.
 fn clone_volume(from: &Path, to: &Path) -> io::Result<()> {
-    copy_dir(from, to)?;
+    copy_blocks(from, to)?;
     for path in ["log", "kv"].map(|store| to.join(store).join(CLAIM)).iter().filter(|path| path.exists()) {
         let file = path.metadata()?;
         let born = file.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
@@ -89,7 +107,7 @@ fn clone_volume(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn expect_refusal(site: &mut Site, node: Id, dir: &Path) -> io::Result<()> {
+fn expect_refusal(site: &mut Site, node: Id, dir: &Path, cause: &str) -> io::Result<()> {
     let mut command = Command::new(&site.rig.program);
     command
         .args(["serve", "--listen", "127.0.0.1:0", &format!("--id={node}"), "--exit-with-parent", "--data"])
@@ -100,8 +118,8 @@ fn expect_refusal(site: &mut Site, node: Id, dir: &Path) -> io::Result<()> {
     let mut process = Process::start(command, &log, Lifetime::WithParent)?;
     let has_exited = site.within(site.rig.guard, |_| process.ended().is_some())?;
     let said = fs::read_to_string(&log)?;
-    if !has_exited || !said.contains("store take-over") {
-        site.findings.add(Rule::Keep, "a copy was not refused its original's store", format!("node {node}: {said}"));
+    if !has_exited || !said.contains(cause) {
+        site.findings.add(Rule::Keep, "a copy was not refused", format!("node {node}: {said}"));
     }
     Ok(())
 }

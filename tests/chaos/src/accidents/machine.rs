@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use d_engine_core::directory::copy_dir;
 use d_engine_harness::processes::{Lifetime, Process};
 
+use super::copies::copy_blocks;
 use super::rig::{Rig, storage_options};
 use super::tmpfs::Tmpfs;
 use crate::network::{self, Id};
@@ -223,7 +224,7 @@ impl Machine {
     pub(super) fn copy_from(&mut self, original: &Self) -> io::Result<()> {
         (self.node, self.flags) = (original.node, original.flags.clone());
         unless_missing(fs::copy(original.identity_file(), self.identity_file()).map(drop))?;
-        copy_dir(&original.data(), &self.data())
+        copy_blocks(&original.data(), &self.data())
     }
 
     /// Stops the node, and saves a copy of its key-value store under this name. False if it has none.
@@ -243,9 +244,9 @@ impl Machine {
         copy_dir(&self.directory.join(name), &self.data().join("kv"))
     }
 
-    /// Copies the data directory of a node that is stopped or frozen.
+    /// Takes a snapshot of the volume of a node that is stopped or frozen.
     pub(super) fn save_volume(&self) -> io::Result<()> {
-        copy_dir(&self.data(), &self.directory.join("saved-volume"))
+        copy_blocks(&self.data(), &self.directory.join("saved-volume"))
     }
 
     /// Covers the volume of a node that is down with its saved copy.

@@ -8,6 +8,7 @@ mod backup;
 mod catalog;
 mod checks;
 mod clients;
+mod copies;
 mod findings;
 mod housekeeping;
 mod ledger;

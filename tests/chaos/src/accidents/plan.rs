@@ -16,6 +16,7 @@ const SAMPLE: &[&str] = &[
     "missing-volume@follower",
     "cloned@follower",
     "damaged-tail@follower",
+    "put-back@follower",
     "read-errors@two",
     "download@leader",
     "late-network@all",

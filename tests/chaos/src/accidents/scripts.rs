@@ -299,7 +299,7 @@ pub(super) fn return_witness(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
     witnesses(nodes).try_for_each(|node| site.machine(node).power_on())
 }
 
-fn witnesses(victims: &[Id]) -> impl Iterator<Item = Id> {
+pub(super) fn witnesses(victims: &[Id]) -> impl Iterator<Item = Id> {
     [1, 2].into_iter().filter(|node| !victims.contains(node))
 }
 

@@ -279,12 +279,24 @@ pub(super) fn restore(world: &mut World, _: usize) -> Checked {
     let list =
         Vec::from_iter(world.voters().iter().map(|it| format!("{}={}", world.hosts[*it].id, world.advertised(*it))))
             .join(",");
-    for host in world.voters() {
-        let (id, dir) = (world.hosts[host].id, world.data(host));
-        world.run(&format!("snapshot restore {archive} --node-id {id} --members {list} --dir {}", dir.display()))?;
+    let restore = |world: &mut World, host: usize| {
+        let id = world.hosts[host].id;
+        let dir = world.data(host);
+        world.run(&format!("snapshot restore {archive} --node-id {id} --members {list} --dir {}", dir.display()))
+    };
+    let voters = world.voters();
+    for host in &voters {
+        restore(world, *host)?;
     }
-    fs::remove_file(archive)?;
-    start_all(world, members)
+    start_all(world, members)?;
+    // A member loses its disk, and the operator repeats its command.
+    if let [host, _, ..] = voters[..] {
+        sleep(MOMENT);
+        world.empty(host)?;
+        restore(world, host)?;
+        world.start(host)?;
+    }
+    Ok(fs::remove_file(archive)?)
 }
 
 /// Empties one machine at a time, once the old cluster has no quorum to take it back.
