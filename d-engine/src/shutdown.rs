@@ -133,7 +133,8 @@ impl Shutdown {
         hanging.extend(join_all(self.take_check_thread(), DRAIN_MAX).await);
         hanging.extend(join_all(self.close_store(), if hanging.is_empty() { JOIN_MAX } else { DRAIN_MAX }).await);
         // An aborted task may be in the middle of replacing a marker, and the caller may copy or reopen the directory next.
-        wait_while(DRAIN_MAX, || self.node.has_task_work()).await;
+        wait_while(if hanging.is_empty() { JOIN_MAX } else { DRAIN_MAX }, || self.node.has_task_work()).await;
+        hanging.extend(self.node.has_task_work().then(|| "a background task".to_owned()));
         for thread in &hanging {
             tracing::error!(
                 node = self.node.id(),
