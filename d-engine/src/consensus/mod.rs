@@ -5,6 +5,7 @@
 //! here blocks.
 
 mod calls;
+mod pacing;
 mod remote_results;
 mod round_trips;
 mod stall;
@@ -18,7 +19,8 @@ use std::time::{Duration, Instant};
 
 use d_engine_core::LogStore;
 use d_engine_raft::{
-    Answer, Body, Command, Driver, Event as CoreEvent, Input, Message, NodeId, Rejection, Role, SnapshotTask,
+    Answer, AppendOutcome, AppendReply, Body, Command, Driver, Event as CoreEvent, Input, Message, NodeId, Rejection,
+    Role, SnapshotTask,
 };
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
@@ -42,6 +44,7 @@ use crate::util::clock::Clock;
 use crate::util::trace;
 use crate::view::{Stall, View};
 use calls::{Calls, Order, PROPOSAL, UNATTENDED};
+use pacing::{Pacing, Position};
 use remote_results::RemoteResults;
 use round_trips::RoundTrips;
 use stall::StallDetector;
@@ -99,6 +102,7 @@ pub(crate) struct Consensus {
     remote_results: RemoteResults,
     stalls: StallDetector,
     intake: Intake,
+    pacing: Pacing,
     traced_writes: TracedWrites,
     /// Nothing has been given to the apply thread since this node led.
     has_led: bool,
@@ -113,6 +117,7 @@ impl Consensus {
             remote_results: RemoteResults::new(Arc::clone(&parts.recent_results)),
             stalls: StallDetector::new(parts.stall_limit),
             intake: Intake::new(Arc::clone(&parts.adds_data)),
+            pacing: Pacing::default(),
             parts,
             events: Vec::new(),
             calls: Calls::default(),
@@ -338,7 +343,7 @@ impl Consensus {
             self.traced_writes.commanded(&command);
             match command {
                 Command::Write(write) => self.writes.push(DiskJob::Write(write)),
-                Command::Send { to, message } => self.sends.push((to, message)),
+                Command::Send { to, message } => self.send(to, message),
                 Command::ReadLog { ticket, first, last, max_bytes } => self.read_log(ticket, first, last, max_bytes),
                 Command::Apply { first, last, entries } => self.jobs.push(ApplyJob::Apply { first, last, entries }),
                 Command::Answer(answer) => self.pass_on(answer),
@@ -348,6 +353,16 @@ impl Consensus {
                 other => tracing::error!(?other, "the consensus core issued a command that this node does not support"),
             }
         }
+    }
+
+    fn send(&mut self, to: NodeId, mut message: Message) {
+        if let Body::AppendReply(AppendReply { outcome: AppendOutcome::Accepted { matched }, .. }) = &mut message.body {
+            let ConsensusParts { core, clock, applied, .. } = &self.parts;
+            let applied = core.applied_index().max(applied.load(Ordering::Acquire));
+            let now = Position { at: clock.now(), term: message.term, commit: core.read_point().0, applied };
+            *matched = self.pacing.acknowledge(*matched, now);
+        }
+        self.sends.push((to, message));
     }
 
     /// Hands the writes to the disk; true: the core has learnt of some that are written already, or cannot be.

@@ -75,6 +75,8 @@ mod seeds;
 mod shortage_recovery;
 mod single_node_file;
 mod slow_disks;
+#[cfg(all(feature = "testing", feature = "embedded"))]
+mod slow_followers;
 mod slow_links;
 mod snapshots;
 mod store_limits;

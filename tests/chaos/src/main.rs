@@ -198,8 +198,9 @@ impl Arguments {
             return format!("cargo xtask chaos --seed {seed} {}{memory}{engine}", self.large.flags());
         }
         if self.steady.is_selected {
+            let slow = if self.steady.slow_followers { " --slow-followers" } else { "" };
             return format!(
-                "cargo xtask chaos --seed {seed} --steady --seconds {}{flags}{engine}",
+                "cargo xtask chaos --seed {seed} --steady --seconds {}{slow}{flags}{engine}",
                 self.steady.seconds
             );
         }

@@ -503,6 +503,12 @@ pub(super) const STEPS: &[Step] = &[
         Xtask("chaos --json --steady --backup --seed={1+1r} --engine=redb+checkpoints"),
     ),
     step(
+        Soak,
+        "chaos-steady-slow",
+        "the same with followers that apply more slowly than the leader",
+        Xtask("chaos --json --steady --slow-followers --seed={1+1r} --engine=redb+checkpoints"),
+    ),
+    step(
         Backup,
         "backup-lints",
         "clippy finds nothing in continuous backup and the PostgreSQL example",

@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use d_engine::state_machine::SnapshotChecksum;
@@ -32,6 +33,11 @@ pub trait Fault: Send + Sync + 'static {
 
     /// Before `at`, in steps of the log: the disk may hang.
     async fn hang(&self, _step: Step) {}
+
+    /// How long the state machine takes to apply each entry.
+    fn entry_time(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// What the state machine promises.
     fn machine_never_waits(&self) -> bool {
@@ -130,6 +136,11 @@ impl<F: Fault> StateMachine for Faulty<KvStateMachine, F> {
     async fn apply_chunk(&self, chunk: Vec<Entry>) -> Result<(), Error> {
         self.fault.at(Step::Apply)?;
         self.inner.apply_chunk(chunk).await
+    }
+    async fn apply(&self, chunk: Vec<Entry>) -> Result<Vec<d_engine_core::ApplyResult>, Error> {
+        self.fault.at(Step::Apply)?;
+        std::thread::sleep(self.fault.entry_time() * chunk.len() as u32);
+        self.inner.apply(chunk).await
     }
     fn never_waits(&self) -> bool {
         self.fault.machine_never_waits()

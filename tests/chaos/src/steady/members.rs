@@ -1,6 +1,7 @@
 //! The restart and the replacement of a steady run, and what it costs the replaced member to catch up.
 
 use std::fs;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
@@ -70,6 +71,25 @@ pub(super) async fn replace(
     let installs = cluster.nodes.installs(node) - earlier_installs;
     let last_term = highest_term(cluster).await.max(leader.term);
     Ok(Replacement { node, first_term: leader.term, last_term, earlier_installs, installs, sent_bytes, caught_up_at })
+}
+
+/// Lowers the priority of the followers' apply threads. All nodes then share one CPU, so that this has an effect on any machine.
+pub(super) async fn slow_followers(cluster: &Cluster) -> Result<(), String> {
+    let (leader, _) = cluster.leader().await.ok_or("there is no leader")?;
+    let status = fs::read_to_string("/proc/self/status").map_err(|error| error.to_string())?;
+    let allowed = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:")).unwrap_or_default();
+    let cpu = allowed.trim().split([',', '-']).next().unwrap_or_default();
+    for (node, pid) in cluster.nodes.processes.pids() {
+        let mut script = format!("taskset --all-tasks --pid --cpu-list {cpu} {pid}");
+        if node != leader {
+            script += &format!(" && renice -n 12 -p $(grep -l appl /proc/{pid}/task/*/comm | cut -d / -f 5)");
+        }
+        let output = Command::new("sh").args(["-c", &script]).output().map_err(|error| error.to_string())?;
+        if !output.status.success() {
+            return Err(format!("cannot slow node {node} down: {}", String::from_utf8_lossy(&output.stderr)));
+        }
+    }
+    Ok(())
 }
 
 impl Replacement {

@@ -51,6 +51,9 @@ pub(crate) struct Steady {
     /// How long --steady writes; longer if the members take more than a third of that to catch up
     #[arg(long, default_value_t = 180, value_parser = clap::value_parser!(u64).range(45..=86_400), requires = "steady")]
     pub(crate) seconds: u64,
+    /// After the replacement, makes both followers apply entries more slowly than the leader. Requires Linux, and an engine other than file
+    #[arg(long, requires = "steady")]
+    pub(crate) slow_followers: bool,
 }
 
 impl Steady {
@@ -79,6 +82,9 @@ impl Steady {
         let script = async {
             let restarted = members::restart(&mut cluster, &mut rng, duration / 12).await?;
             let replacement = members::replace(&mut cluster, restarted, &sampler).await?;
+            if self.slow_followers {
+                members::slow_followers(&cluster).await?;
+            }
             let thirds = Thirds::new(duration, sampler.elapsed());
             while sampler.elapsed() < thirds.last.end {
                 cluster.nodes.check()?;
