@@ -37,6 +37,9 @@ impl HugePage {
         // A mapping of twice the size always contains an aligned huge page. The rest is never touched.
         let memory = MmapMut::map_anon(2 * LEN_MAX).ok()?;
         memory.advise(Advice::HugePage).ok()?;
+        // open(2) forbids direct I/O from private memory during a fork, unless the child does not inherit that memory. A shared
+        // mapping is allowed too, but by default gets no huge pages.
+        memory.advise(Advice::DontFork).ok()?;
         Some(Self(memory))
     }
 
@@ -75,7 +78,7 @@ mod tests {
     use crate::vfs::{VfsFile as _, write_whole};
 
     #[test]
-    fn the_buffer_asks_for_one_whole_huge_page() {
+    fn the_buffer_asks_for_one_whole_huge_page_that_no_child_inherits() {
         let is_offered = fs::read_to_string(HUGE_PAGE_SETTING).is_ok_and(|setting| !setting.contains("[never]"));
         let page = HugePage::new();
         assert_eq!(page.is_some(), is_offered);
@@ -92,7 +95,9 @@ mod tests {
         let mappings = fs::read_to_string("/proc/self/smaps").unwrap();
         let mut mapping = mappings.lines().skip_while(|line| contains_buffer(line) != Some(true));
         let flags = mapping.find_map(|line| line.strip_prefix("VmFlags:")).unwrap();
-        assert!(flags.split(' ').any(|flag| flag == "hg"), "{flags}");
+        for expected in ["hg", "dc"] {
+            assert!(flags.split(' ').any(|flag| flag == expected), "{flags}");
+        }
     }
 
     #[test]
