@@ -1,5 +1,6 @@
 //! The work that the node's clock drives: upkeep on every replica, and timed commands on the leader.
 
+use std::mem::{Discriminant, discriminant};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -31,8 +32,8 @@ pub(crate) struct Ticker {
     /// The size above which the leader compacts the history.
     history_bytes_max: AtomicU64,
     has_background_work: AtomicBool,
-    /// Whether the last tick had no room to remove deleted data.
-    is_removal_waiting: AtomicBool,
+    /// The kind of error with which the last tick has failed to remove deleted data. It is logged only once in a row.
+    removal_failure: Mutex<Option<Discriminant<Error>>>,
 }
 
 #[derive(Default)]
@@ -49,7 +50,7 @@ impl Ticker {
             budget: TICK_BUDGET,
             history_bytes_max: AtomicU64::new(u64::MAX),
             has_background_work: AtomicBool::new(false),
-            is_removal_waiting: AtomicBool::new(false),
+            removal_failure: Mutex::default(),
         }
     }
 
@@ -130,15 +131,25 @@ impl Ticker {
         // After an error, the next regular tick retries. If the store has failed, the next chunk reports that.
         let outcomes = [writer.sweep(shared, &has_time), writer.maintain_history(shared, &has_time)];
         let has_more = matches!(outcomes, [Ok(true), Ok(_)] | [Ok(_), Ok(true)]);
-        let refusal = outcomes.into_iter().filter_map(Result::err).find(|error| matches!(error, Error::NoSpace { .. }));
-        if !self.is_removal_waiting.swap(refusal.is_some(), Ordering::Relaxed)
-            && let Some(error) = refusal
-        {
-            tracing::warn!(%error, "the removal of deleted data is paused until there is room");
-        }
+        self.report_removal(outcomes.into_iter().find_map(Result::err));
         let is_measuring = writer.measure_data(shared).unwrap_or(false);
         let is_splitting = writer.split_segments(shared, &has_time).unwrap_or(false);
         let has_work = has_more || is_measuring || is_splitting;
         self.has_background_work.store(has_work && !shared.store.is_congested(), Ordering::Relaxed);
     }
+
+    fn report_removal(&self, error: Option<Error>) {
+        let kind = error.as_ref().map(discriminant);
+        let previous = std::mem::replace(&mut *lock(&self.removal_failure), kind);
+        match error.filter(|_| kind != previous) {
+            Some(error @ Error::NoSpace { .. }) => {
+                tracing::warn!(%error, "the removal of deleted data is paused until there is room");
+            }
+            Some(error) => tracing::warn!(%error, "failed to remove deleted data; will retry"),
+            None => {}
+        }
+    }
 }
+
+#[cfg(test)]
+mod tests;
