@@ -56,9 +56,10 @@ struct Files {
 
 impl Drop for Files {
     fn drop(&mut self) {
-        if self.is_obsolete.load(Ordering::Relaxed) {
-            // What stays is removed by the next open.
-            let _ = fs::remove_dir_all(&self.path);
+        if self.is_obsolete.load(Ordering::Relaxed)
+            && let Err(error) = remove(&self.path)
+        {
+            tracing::warn!(%error, "cannot remove a replaced database; the next start tries again");
         }
     }
 }

@@ -115,8 +115,9 @@ impl SnapshotStore {
         let old = self.keep(&renaming, &self.dir.join(BUILDING), Arc::new(record))?;
         drop(renaming);
         self.remove_old(old);
-        // If this fails, the next replacement or start removes it.
-        let _ = self.remove_atomically(REPLACED);
+        if let Err(error) = self.remove_atomically(REPLACED) {
+            tracing::warn!(%error, "cannot remove a replaced snapshot; the next start tries again");
+        }
         self.remove_remnants(at);
         Ok(())
     }
