@@ -15,3 +15,26 @@ pub(crate) fn punch(file: &File, bytes: Range<u64>) -> io::Result<()> {
 pub(crate) fn punch(_: &File, _: Range<u64>) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
+
+/// Whether the file system keeps the space of a hole until the rest of its extent is gone too, although `st_blocks` falls at once.
+#[cfg(target_os = "linux")]
+pub(crate) fn frees_only_whole_extents(file: &File) -> bool {
+    const BTRFS_SUPER_MAGIC: u32 = 0x9123_683e;
+    rustix::fs::fstatfs(file).is_ok_and(|volume| volume.f_type as u32 == BTRFS_SUPER_MAGIC)
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn frees_only_whole_extents(_: &File) -> bool {
+    false
+}
+
+/// Makes the space of unused extents available. btrfs does that when it commits, by default every 30 s, and not at an fsync.
+#[cfg(target_os = "linux")]
+pub(crate) fn release_extents(file: &File) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(file)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn release_extents(_: &File) -> io::Result<()> {
+    Ok(())
+}

@@ -60,6 +60,8 @@ pub(crate) struct Status {
     pub(crate) seen: Mutex<PageSet>,
     /// The pages that have been written since [`Pages::track_writes`].
     pub(crate) written: Mutex<Option<PageSet>>,
+    /// The bytes that holes have taken from each group since it was last [rewritten](Pages::rewrite). Only btrfs needs this.
+    pub(crate) punched: Mutex<BTreeMap<u64, u64>>,
     /// The checksums of the pages that were written since the last fsync. Writing them by group saves a system call per page.
     pub(crate) unwritten: Arc<Mutex<BTreeMap<u64, [u8; CHECKSUM]>>>,
 }
@@ -205,6 +207,26 @@ impl Pages {
                 holes.insert(first..last + 1);
             }
         }
+        Ok(())
+    }
+
+    /// Overwrites a group with its own contents, except for its `holes` and the pages that have been written since
+    /// [`track_writes`](Self::track_writes). A copy-on-write file system moves it to new extents. No commit may run meanwhile.
+    pub(crate) fn rewrite(&self, file: &File, group: u64, holes: &PageSet) -> io::Result<()> {
+        let file_bytes = file.metadata()?.len();
+        // Held throughout, because a reader that needs room in redb's cache may write pages too.
+        let written = unpoisoned(self.status.written.lock());
+        let written = written.as_ref().expect("without that record, a newer page could be overwritten");
+        let pages =
+            (group * GROUP..(group + 1) * GROUP).filter(|page| !holes.contains(*page) && !written.contains(*page));
+        let offsets = std::iter::once(checksum_at(group * GROUP)).chain(pages.map(page_at));
+        let offsets: Vec<u64> = offsets.filter(|offset| *offset < file_bytes).collect();
+        for run in offsets.chunk_by(|one, next| one + PAGE as u64 == *next) {
+            let mut contents = vec![0; run.len() * PAGE];
+            file.read_exact_at(&mut contents, run[0])?;
+            file.write_all_at(&contents, run[0])?;
+        }
+        unpoisoned(self.status.punched.lock()).remove(&group);
         Ok(())
     }
 

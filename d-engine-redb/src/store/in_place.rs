@@ -1,17 +1,21 @@
 //! Returns space without room for a copy, by punching holes where the file has free pages.
 //!
 //! Scattered deletions free no pages, but leave them partly empty. The pairs are then packed first, one key range per commit.
+//!
+//! btrfs frees an extent only when none of it is in use, so the pages between the holes are also rewritten there.
 
 use std::fs::File;
-use std::ops::Bound;
+use std::io;
+use std::ops::{Bound, Range};
 use std::time::{Duration, Instant};
 
 use d_engine_core::{Error, KeyRange, KvStore as _, Result};
+use d_engine_types::platform::allocated_bytes;
 
 use super::RedbKvStore;
 use super::reclaim::{PART_BYTES, PART_KEYS};
 use crate::page_set::PageSet;
-use crate::pages::{GROUP, Pages};
+use crate::pages::{GROUP, PAGE, Pages};
 use crate::tree::Pair;
 use crate::{free_list, holes, unpoisoned};
 
@@ -23,6 +27,12 @@ const PACKING_BYTES_MIN: u64 = 1 << 20;
 /// Packing punches holes after this many parts, or once the file has grown by this much.
 const PARTS_PER_ROUND: usize = 16;
 const GROWTH_BYTES_MAX: u64 = 8 << 20;
+const GROUP_BYTES: u64 = GROUP * PAGE as u64;
+/// On btrfs, a group is rewritten once holes have taken this much of it. That bounds the unreturned space to a 16th of the file, and
+/// the writes to 15 times the returned space.
+const REWRITE_GAIN_MIN: u64 = GROUP_BYTES / 16;
+/// The old extents are released after this many groups, which makes room for the next ones.
+const GROUPS_PER_RELEASE: usize = 4;
 /// How long the views of earlier commits get to end. Their pages are not free.
 const VIEW_PATIENCE: Duration = Duration::from_secs(1);
 
@@ -51,12 +61,39 @@ impl<'a> InPlace<'a> {
         let Some(mut free) = self.free_pages()? else { return Ok(false) };
         free.subtract(&self.holes);
         let directory = &self.store.commits.directory;
+        let must_rewrite = holes::frees_only_whole_extents(&self.file);
         for group in (0..free.end().div_ceil(GROUP)).take_while(|_| !(self.must_stop)()) {
-            let punched = self.pages.discard(&free, group, &mut self.holes, |bytes| holes::punch(&self.file, bytes));
+            let punch = |bytes| match must_rewrite {
+                true => punch_and_count(&self.file, &self.pages, group, bytes),
+                false => holes::punch(&self.file, bytes),
+            };
+            let punched = self.pages.discard(&free, group, &mut self.holes, punch);
             punched.map_err(directory.failed("returning free pages"))?;
         }
         self.store.commits.bloat.measure(directory);
+        self.rewrite_punched_groups()?;
         flushed.and(views_ended).map(|()| true)
+    }
+
+    fn rewrite_punched_groups(&self) -> Result<()> {
+        let commits = &self.store.commits;
+        let failed = || commits.directory.failed("rewriting the pages between holes");
+        let mut punched = unpoisoned(self.pages.status.punched.lock()).clone();
+        punched.retain(|_, bytes| *bytes >= REWRITE_GAIN_MIN);
+        for groups in Vec::from_iter(punched.into_keys()).chunks(GROUPS_PER_RELEASE) {
+            if (self.must_stop)() {
+                break;
+            }
+            let rewritten = groups.iter().try_for_each(|group| {
+                let _writer = commits.exclusive()?;
+                // This may borrow from the reserve, because releasing the old extents restores it.
+                commits.directory.check_space_to_replace(GROUP_BYTES, GROUPS_PER_RELEASE as u64 * GROUP_BYTES)?;
+                self.pages.rewrite(&self.file, *group, &self.holes).map_err(failed())
+            });
+            holes::release_extents(&self.file).map_err(failed())?;
+            rewritten?;
+        }
+        Ok(())
     }
 
     fn wait_for_views(&self) -> Result<()> {
@@ -143,6 +180,15 @@ impl Drop for InPlace<'_> {
     fn drop(&mut self) {
         self.pages.stop_tracking();
     }
+}
+
+/// Counts only what was not a hole before, because each attempt punches all free pages again.
+fn punch_and_count(file: &File, pages: &Pages, group: u64, bytes: Range<u64>) -> io::Result<()> {
+    let before = allocated_bytes(&file.metadata()?);
+    holes::punch(file, bytes)?;
+    let after = allocated_bytes(&file.metadata()?);
+    *unpoisoned(pages.status.punched.lock()).entry(group).or_default() += before.saturating_sub(after);
+    Ok(())
 }
 
 #[cfg(all(test, target_os = "linux"))]

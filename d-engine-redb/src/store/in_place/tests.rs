@@ -4,9 +4,12 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::io::Write as _;
 use std::path::Path;
 
 use d_engine_core::{Bytes, Direction, WriteBatch, WriteOp};
+use d_engine_test_suite::{FileSystem, LoopDisk};
+use d_engine_types::space::Volume;
 
 use super::*;
 use crate::tree::Settings;
@@ -64,6 +67,28 @@ fn after_a_crash(dir: &Path) -> Model {
     contents(&open(crashed.path()))
 }
 
+fn btrfs() -> Option<LoopDisk> {
+    // Written to the stream itself, because the test harness hides what passing tests print.
+    LoopDisk::make(FileSystem::Btrfs).map_err(|why| writeln!(io::stderr(), "btrfs: not checked, {why}")).ok()
+}
+
+#[test]
+fn scattered_deletions_free_their_space_on_btrfs() {
+    let Some(disk) = btrfs() else { return };
+    let free_bytes = || Volume::of(disk.dir()).unwrap().free;
+    let (store, mut model) = filled(disk.dir(), 16_000);
+    rustix::fs::syncfs(File::open(disk.dir()).unwrap()).unwrap();
+    let before = free_bytes();
+    // Each attempt returns too little to rewrite a group.
+    for first in (0..32).step_by(2) {
+        delete(&store, &mut model, (first..DATA_BYTES / 16_000).step_by(32));
+        assert!(InPlace::new(&store, &|| false).unwrap().punch().unwrap());
+    }
+    let freed = free_bytes().saturating_sub(before);
+    assert!(freed > DATA_BYTES as u64 / 100 * 40, "deleting half of {DATA_BYTES} bytes has freed {freed}");
+    assert!(contents(&store) == model && after_a_crash(disk.dir()) == model);
+}
+
 #[test]
 fn deleting_a_third_returns_its_space_whether_the_keys_are_adjacent_or_scattered() {
     for (value_bytes, step) in [(250_000, 3), (300, 1), (300, 3)] {
@@ -118,8 +143,14 @@ fn a_view_keeps_its_pages_until_a_retry() {
 
 #[test]
 fn writes_that_reuse_free_pages_meanwhile_are_kept_also_after_a_crash() {
-    let dir = tempfile::tempdir().unwrap();
-    let (store, mut model) = filled(dir.path(), 1_000);
+    write_between_steps(tempfile::tempdir().unwrap().path());
+    if let Some(disk) = btrfs() {
+        write_between_steps(disk.dir());
+    }
+}
+
+fn write_between_steps(dir: &Path) {
+    let (store, mut model) = filled(dir, 1_000);
     delete(&store, &mut model, (0..4_000).chain((4_000..12_000).step_by(2)));
     let live_bytes = live_bytes(&model);
     let state = RefCell::new((model, fastrand::Rng::with_seed(1)));
@@ -130,7 +161,7 @@ fn writes_that_reuse_free_pages_meanwhile_are_kept_also_after_a_crash() {
         // The others stay in the buffer during the next step.
         if random.bool() {
             store.flush().unwrap();
-            assert!(after_a_crash(dir.path()) == *model);
+            assert!(after_a_crash(dir) == *model);
         }
         false
     };
