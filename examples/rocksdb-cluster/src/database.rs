@@ -150,7 +150,7 @@ fn options() -> Result<Options> {
 }
 
 /// Lets the node retry a write or a flush on a full disk. RocksDB then keeps its memtables, refuses further writes before it changes
-/// anything, and resumes once there is room.
+/// anything, and resumes once there is room. After an exceeded quota it never resumes, so the node must reopen it.
 fn translate_refusal(error: rocksdb::Error) -> Error {
     match translate(error) {
         Error::Io { doing, source } if source.kind() == ErrorKind::StorageFull => Error::NoSpace { doing },
@@ -163,6 +163,8 @@ pub(crate) fn translate(error: rocksdb::Error) -> Error {
     let says = |text| error.as_ref().contains(text);
     let kind = match error.kind() {
         _ if says("No space left") => ErrorKind::StorageFull,
+        // Some C libraries begin this message with "Quota".
+        _ if says("quota exceeded") || says("Quota exceeded") => ErrorKind::QuotaExceeded,
         _ if says("Cannot allocate memory") => ErrorKind::OutOfMemory,
         _ if says("Too many open files") => ErrorKind::Other,
         _ if says("No such file") || says("does not exist") => return Error::corrupt(error),

@@ -1,4 +1,4 @@
-//! The program as a server: its tokens, its audit log, and archives of a damaged table.
+//! The program as a server: its tokens, its audit log, a disk quota, and archives of a damaged table.
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a test")]
 
@@ -21,12 +21,18 @@ struct Server {
 
 impl Server {
     fn start() -> Self {
+        Self::start_with(|_| {})
+    }
+
+    fn start_with(configure: impl FnOnce(&mut Command)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let address = format!("127.0.0.1:{}", d_engine_harness::processes::free_ports(1).unwrap()[0]);
         for (file, token) in [("admin", "first-secret\r\n"), ("app", "second-secret\n"), ("wrong", "third-secret")] {
             fs::write(dir.path().join(file), token).unwrap();
         }
-        let process = Command::new(env!("CARGO_BIN_EXE_rocksdb-cluster"))
+        let mut command = Command::new(env!("CARGO_BIN_EXE_rocksdb-cluster"));
+        configure(&mut command);
+        let process = command
             .args(["serve", "--data", "data", "--listen", &address])
             .envs([("DOCUMENTS_ADMIN_TOKEN_FILE", "admin"), ("DOCUMENTS_APP_TOKEN", "second-secret")])
             .current_dir(&dir)
@@ -117,4 +123,35 @@ async fn an_archive_of_a_damaged_table_is_neither_verified_nor_restored() {
     server.expect(&format!("snapshot inspect {damaged}"), false, "was damaged before it was saved");
     let restore = format!("snapshot restore {damaged} --dir restored --node-id 1 --members 1=127.0.0.1:1");
     server.expect(&restore, false, "block checksum mismatch");
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn the_server_resumes_once_a_disk_quota_is_raised() {
+    let build = tempfile::tempdir().unwrap();
+    let library = build.path().join("quota.so");
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/quota.c");
+    assert!(Command::new("cc").args(["-shared", "-fPIC", source, "-o"]).arg(&library).status().unwrap().success());
+    let warnings = build.path().join("warnings");
+    let mut server = Server::start_with(|command| {
+        command.env("LD_PRELOAD", &library).stderr(File::create(&warnings).unwrap());
+    });
+    server.put("a", "{}").await;
+
+    let switch = server.dir.path().join("over-quota");
+    fs::write(&switch, "").unwrap();
+    let client = Client::with_options([&server.address], ClientOptions::default().timeout(Duration::from_secs(1)));
+    let client = client.unwrap().with_token(AccessToken::parse_any("second-secret").unwrap());
+    let large = format!(r#"{{"text": "{}"}}"#, "x".repeat(512 << 10));
+    let log = || fs::read_to_string(&warnings).unwrap();
+    // RocksDB meets the quota when it flushes a full memtable.
+    for sequence in (1..).take_while(|_| !log().contains("will restart when its data directory is writable again")) {
+        assert!(sequence < 100, "{}", log());
+        let _ = client.propose(Header { client: "large".into(), sequence, id: "large".into() }.put(&large)).await;
+    }
+    fs::remove_file(switch).unwrap();
+
+    until(|| server.run("snapshot make --token-file admin").0);
+    server.put("b", "{}").await;
+    assert!(server.process.try_wait().unwrap().is_none());
 }
