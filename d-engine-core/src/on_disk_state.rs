@@ -6,9 +6,9 @@ use crate::{Bytes, CommandInfo, LogId, Result, record};
 
 /// A database and the logic of its commands, which `d_engine::state_machine::OnDisk` turns into a state machine.
 ///
-/// "Replicating your own database" in the manual has a complete example. All methods may block, except [`decode`](Self::decode) and
-/// [`describe`](Self::describe). There is one [`write`](Self::write) at a time, but any other method may run during it. Dropping the
-/// value must close the database.
+/// "Replicating your own database" in the manual has a complete example. All methods may block, except [`decode`](Self::decode),
+/// [`describe`](Self::describe) and [`check_command`](Self::check_command). There is one [`write`](Self::write) at a time, but any other
+/// method may run during it. Dropping the value must close the database.
 ///
 /// # Errors
 ///
@@ -130,6 +130,12 @@ pub trait OnDiskState: Sized + Send + Sync + 'static {
     fn count(view: &Self::View) -> Result<u64>;
 
     // Optional.
+
+    /// Rejects a proposal before it is decoded. A committed command is applied regardless, so unlike [`decode`](Self::decode), this may
+    /// enforce a limit that earlier versions lacked.
+    fn check_command(_command: &[u8]) -> Result<()> {
+        Ok(())
+    }
 
     /// Implements [`StateMachine::get`](crate::StateMachine::get). By default, `key` is a query, and an empty response means `None`.
     fn get(view: &Self::View, key: &[u8]) -> Result<Option<Vec<u8>>> {

@@ -256,6 +256,10 @@ impl<S: OnDiskState> StateMachine for OnDisk<S> {
         self.shared.is_running()
     }
 
+    fn check_command(&self, command: &[u8]) -> Result<()> {
+        S::check_command(command)
+    }
+
     fn describe_command(&self, command: &[u8]) -> Result<CommandInfo> {
         Ok(Self::decode(command)?.1)
     }
