@@ -1,10 +1,12 @@
 //! The encodings of commands and queries.
 
 use d_engine::state_machine::{Bytes, Error, Result};
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
 const NAME_BYTES_MAX: usize = 256;
+/// Each tag becomes a key that repeats the ID, so the index of a document can need over a hundred times its size in memory.
+const TAGS_MAX: usize = 256;
 
 /// The first line of a command. A document follows it; without one, the command is a deletion or a renaming.
 ///
@@ -22,7 +24,7 @@ pub struct Header {
 }
 
 impl Header {
-    /// Encodes a command that stores a JSON object. The strings in its `tags` array are indexed.
+    /// Encodes a command that stores a JSON object. The strings in its `tags` array, at most 256, are indexed.
     pub fn put(&self, document: &str) -> Bytes {
         [&to_json(self)[..], b"\n", document.as_bytes()].concat().into()
     }
@@ -94,6 +96,21 @@ impl Change<'_> {
             Self::Rename { .. } => 2,
         }
     }
+}
+
+/// Rejects a document with too many tags, without allocating them. [`Write::decode`] accepts it, because a log may already have one.
+pub(crate) fn check_tag_count(command: &[u8]) -> Result<()> {
+    #[derive(Deserialize)]
+    struct Counted {
+        tags: Vec<IgnoredAny>,
+    }
+    let document = command.splitn(2, |byte| *byte == b'\n').nth(1).unwrap_or_default();
+    // Decoding reports a malformed document.
+    let count = serde_json::from_slice::<Counted>(document).map_or(0, |counted| counted.tags.len());
+    if count > TAGS_MAX {
+        return Err(Error::invalid(format!("the document has {count} tags, but the maximum is {TAGS_MAX}")));
+    }
+    Ok(())
 }
 
 pub(crate) fn tags_of(document: &[u8]) -> Result<Vec<String>> {

@@ -102,6 +102,10 @@ impl<const VERSION: u32> OnDiskState for Store<VERSION> {
 
     // The application.
 
+    fn check_command(command: &[u8]) -> Result<()> {
+        command::check_tag_count(command)
+    }
+
     fn decode(command: &[u8]) -> Result<Write<'_>> {
         Write::decode(command)
     }

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test")]
 
 use d_engine::state_machine::{Bytes, Entry, EntryKind, Error, OnDiskHandle, StateMachine};
-use d_engine::{Node, NodeConfig};
+use d_engine::{ClientError, Node, NodeConfig};
 use documents::Store;
 use documents::command::Header;
 
@@ -84,6 +84,37 @@ fn malformed_documents_are_rejected() {
     for document in ["", "[]", "{", r#"{"tags": 1}"#, r#"{"tags": [""]}"#, r#"{"tags": ["a\u0000b"]}"#] {
         assert!(documents.describe_command(&header("one", 1, "a").put(document)).is_err(), "{document}");
     }
+}
+
+fn with_tags(sequence: u64, count: usize) -> Bytes {
+    let tags = Vec::from_iter((0..count).map(|tag| tag.to_string()));
+    header("one", sequence, "a").put(&serde_json::json!({ "tags": tags }).to_string())
+}
+
+#[tokio::test]
+async fn a_proposal_with_too_many_tags_is_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::builder(NodeConfig::for_dir(dir.path())).open_state_machine(documents::open::<2>);
+    let node = node.start().await.unwrap();
+    node.wait_ready(std::time::Duration::from_secs(60)).await.unwrap();
+    for count in [257, 100_000] {
+        let error = node.propose(with_tags(1, count)).await.unwrap_err();
+        assert!(matches!(error, ClientError::Rejected { .. }), "{error}");
+        assert!(error.to_string().contains(&format!("{count} tags, but the maximum is 256")), "{error}");
+    }
+    assert_eq!(node.propose(with_tags(1, 256)).await.unwrap().response, "created");
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_committed_document_with_too_many_tags_is_applied_and_can_be_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let documents = documents::open::<2>(dir.path()).unwrap();
+    let found = || documents.view_local().unwrap().find("256", "", 9).unwrap();
+    assert_eq!(apply(&documents, &[with_tags(1, 257)]).await, ["created"]);
+    assert_eq!(found(), ["a"]);
+    assert_eq!(apply(&documents, &[header("one", 2, "a").delete()]).await, ["deleted"]);
+    assert_eq!(found(), [""; 0]);
 }
 
 #[cfg(unix)]
