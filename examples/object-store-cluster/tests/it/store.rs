@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use d_engine_core::{Backend as _, BackendOptions, Bytes, Error, KvStore as _, RemoteStores as _, WriteBatch};
+use object_store::ObjectStoreExt as _;
 use object_store_cluster::{Bucket, BucketStore};
 use tempfile::{TempDir, tempdir};
 
@@ -60,6 +61,27 @@ fn an_old_owner_stays_fenced_after_a_garbage_collection() {
     objects(&bucket, &dir, "manifest").iter().rev().skip(1).for_each(|path| fs::remove_file(path).unwrap());
     assert!(matches!(commit(&old, "stale"), Err(Error::Locked { .. })));
     commit(&new, "newer").unwrap();
+}
+
+#[test]
+fn renewing_a_label_in_s3_neither_creates_nor_deletes_an_object() {
+    let server = Seaweed::new();
+    let options = options(server.address());
+    let dir = tempdir().unwrap();
+    drop(BucketStore::open(dir.path(), &options).unwrap());
+    let name = Bucket.name_in(dir.path()).unwrap().unwrap();
+    // What version 0.3.6 leaves.
+    for number in [41, 42] {
+        let path = format!("test/{name}/label/{number:020}").into();
+        server.as_admin(async |bucket| bucket.put(&path, number.to_string().into()).await).unwrap();
+    }
+    let paths = || Vec::from_iter(server.objects().into_iter().map(|object| object.location));
+    let before = paths();
+    for [expected, new] in [["42", "a"], ["a", "b"], ["b", "c"]] {
+        assert!(Bucket.replace_label(&name, Some(expected), new, &options).unwrap());
+        assert_eq!(Bucket.label(&name, &options).unwrap().as_deref(), Some(new));
+    }
+    assert_eq!(paths(), before);
 }
 
 #[test]
