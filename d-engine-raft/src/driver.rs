@@ -268,6 +268,11 @@ impl Driver {
         (self.raft.commit, self.raft.lease_until())
     }
 
+    /// Whether this node knows of a committed entry from its current term, which shows that the leader has taken over.
+    pub fn has_committed_in_term(&self) -> bool {
+        self.raft.log.term_at(self.raft.commit) == Some(self.raft.term)
+    }
+
     /// The core, for the simulator's checks.
     #[cfg(feature = "simulator")]
     pub(crate) fn raft(&self) -> &Raft {

@@ -359,7 +359,8 @@ impl Consensus {
         if let Body::AppendReply(AppendReply { outcome: AppendOutcome::Accepted { matched }, .. }) = &mut message.body {
             let ConsensusParts { core, clock, applied, .. } = &self.parts;
             let applied = core.applied_index().max(applied.load(Ordering::Acquire));
-            let now = Position { at: clock.now(), term: message.term, commit: core.read_point().0, applied };
+            let is_failing_over = !core.has_committed_in_term();
+            let now = Position { at: clock.now(), is_failing_over, commit: core.read_point().0, applied };
             *matched = self.pacing.acknowledge(*matched, now);
         }
         self.sends.push((to, message));

@@ -20,7 +20,8 @@ const STUCK_AFTER: Duration = Duration::from_secs(15);
 #[derive(Clone, Copy, Default)]
 pub(super) struct Position {
     pub(super) at: Duration,
-    pub(super) term: u64,
+    /// The leader has yet to commit an entry of its own, and can commit nothing without its whole inherited log.
+    pub(super) is_failing_over: bool,
     pub(super) commit: u64,
     pub(super) applied: u64,
 }
@@ -37,8 +38,6 @@ pub(super) struct Pacing {
     samples: VecDeque<Sample>,
     /// When the follower last applied an entry, or had none to apply.
     progressed: Position,
-    /// The first position in the current term.
-    term_start: Position,
     /// The highest index that may be acknowledged, as of the latest sample. `None` while there is no limit.
     limit: Option<u64>,
 }
@@ -46,14 +45,10 @@ pub(super) struct Pacing {
 impl Pacing {
     /// Returns how much of the durable log up to `matched` the follower acknowledges now.
     pub(super) fn acknowledge(&mut self, matched: u64, now: Position) -> u64 {
-        if now.term != self.term_start.term {
-            self.term_start = now;
-        }
         if self.samples.back().is_none_or(|latest| latest.position.at + SAMPLE_INTERVAL <= now.at) {
             self.sample(now);
         }
-        // A new leader's first commit ends a failover.
-        let limit = self.limit.filter(|_| now.commit > self.term_start.commit);
+        let limit = self.limit.filter(|_| !now.is_failing_over);
         limit.map_or(matched, |limit| matched.min(limit.max(now.commit)))
     }
 
@@ -137,7 +132,7 @@ mod tests {
         assert!(follower.run(10, 1, true) > 4_000);
         assert!(follower.backlog() < backlog);
 
-        follower.now.term += 1;
+        follower.now.is_failing_over = true;
         assert_eq!(follower.pacing.acknowledge(follower.last, follower.now), follower.last);
     }
 
