@@ -166,7 +166,8 @@ async fn check_rows(machines: &Machines, state_machine: StateMachine, set_up: Se
         ports += &format!(" --etcd-listen 0.0.0.0:{ETCD_PORT} --etcd-metrics-listen 0.0.0.0:{METRICS_PORT}");
     }
     // A node that has joined is a voter, so it must keep running.
-    let mut nodes = vec![start(Loopback, "node", &format!("--id 1 {ports} {}", set_up.flags()))?];
+    let mut nodes =
+        vec![start(Loopback, "node", &format!("--id 1 --set cluster.new=true {ports} {}", set_up.flags()))?];
     until(&format!("the node in {directory}"), async || probes::ready(HERE, NODE_PORT).await?.is(Served)).await?;
     if set_up == TlsAndAccess {
         let _ = fs::remove_file(ADMIN_TOKEN);

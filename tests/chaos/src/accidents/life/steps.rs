@@ -45,6 +45,7 @@ const MOMENT: Duration = Duration::from_secs(4);
 pub(super) fn form(world: &mut World, released: Option<&PathBuf>) -> Checked {
     let hosts = [world.add_host()?, world.add_host()?, world.add_host()?];
     world.hosts.iter_mut().for_each(|host| host.released = released.cloned());
+    init(world, hosts[0])?;
     if world.plan.layout == Layout::OneSeed {
         world.start(hosts[0])?;
         settle_hosts(world, &hosts[..1], None)?;
@@ -53,6 +54,11 @@ pub(super) fn form(world: &mut World, released: Option<&PathBuf>) -> Checked {
     configure(world, &hosts, &hosts);
     start_all(world, hosts)?;
     settle(world)
+}
+
+/// Lets a host found a cluster alone, which one with a host name does not do untold.
+fn init(world: &World, host: usize) -> io::Result<()> {
+    world.run(&format!("init --data {}", world.data(host).display())).map(drop)
 }
 
 /// Gives `hosts` the flags that lead to `founders`. They apply from the next start.
@@ -110,6 +116,7 @@ pub(super) fn make_room(world: &mut World) -> Checked {
 fn add_used(world: &mut World, _: usize) -> Checked {
     make_room(world)?;
     let host = world.add_host()?;
+    init(world, host)?;
     world.start(host)?;
     settle_hosts(world, &[host], None)?;
     admit(world, host)?;
@@ -305,7 +312,9 @@ fn start_over(world: &mut World, _: usize) -> Checked {
     lock(&world.load).acknowledged.clear();
     members[..members.len() - 1].iter().try_for_each(|host| world.kill(*host))?;
     for host in members {
-        world.empty(host).and_then(|()| world.start(host))?;
+        world.empty(host)?;
+        init(world, host)?;
+        world.start(host)?;
         sleep(MOMENT / 4);
     }
     Ok(())
@@ -330,6 +339,7 @@ fn neighbour(world: &mut World, host: usize) -> Checked {
     world.relocate(heir, world.plan.has_names.then(|| freed.clone()))?;
     (1..).zip(others).for_each(|(id, other)| world.hosts[other].id = id);
     configure(world, &others, &others);
+    init(world, others[0])?;
     start_all(world, others)?;
     settle_hosts(world, &others, None)?;
     others.iter().try_for_each(|other| world.empty(*other).and_then(|()| world.release_name(*other)))?;
