@@ -13,8 +13,9 @@ use crate::common::owner::{self, Archive};
 
 const HELP: &str = "d-engine log accept-loss --help";
 
-pub(super) async fn accept_loss(data_dir: &Path, dir: &Path) -> Result<(), Failure> {
+pub(super) async fn accept_loss(dir: &Path) -> Result<(), Failure> {
     owner::require(dir, Archive::None)?;
+    let data_dir = dir.parent().filter(|_| dir.ends_with("log")).unwrap_or(dir);
     // A copy may have a damaged tail too. The node then stays in doubt, and asks for this command again.
     if is_copy(data_dir).or_try(HELP)? {
         trust_copy(data_dir).or_try(HELP)?;

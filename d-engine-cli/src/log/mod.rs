@@ -72,7 +72,7 @@ pub(crate) async fn log(command: Log) -> Result<(), Failure> {
             let next = format!("d-engine log inspect {}", target.dir.display());
             damage(&view, &target.dir).map_or(Ok(()), |damage| Err(Failure::new(damage).next(next)))
         }
-        Log::AcceptLoss { dir } => accept_loss::accept_loss(&dir, &log_dir(&dir)).await,
+        Log::AcceptLoss { dir } => accept_loss::accept_loss(&log_dir(&dir)).await,
     }
 }
 

@@ -173,6 +173,24 @@ fn a_single_node_runs_on_a_copy_unless_that_links_to_the_original() {
 }
 
 #[test]
+fn a_copy_does_not_open_the_separate_volume_of_an_original_with_a_relative_path() {
+    let root = tempfile::tempdir().unwrap();
+    let [app, trial, volume] = ["app", "trial", "volume"].map(|name| root.path().join(name));
+    [&app.join("data"), &volume].iter().for_each(|dir| fs::create_dir_all(dir).unwrap());
+    std::os::unix::fs::symlink(&volume, app.join("data/log")).unwrap();
+    let serve_in = |dir: &Path| {
+        let mut command = d_engine(&["serve", "--data", "data", "--listen", "127.0.0.1:0"]);
+        command.current_dir(dir);
+        Program::start(command)
+    };
+    let mut original = serve_in(&app);
+    original.wait_for_line("leads");
+    assert_eq!(original.end_by("TERM"), 0);
+    assert!(std::process::Command::new("cp").arg("-a").args([&app, &trial]).status().unwrap().success());
+    serve_in(&trial).wait_for_line("is a link");
+}
+
+#[test]
 fn a_node_for_other_machines_founds_a_cluster_only_after_init_in_its_directory() {
     let root = tempfile::tempdir().unwrap();
     let data = root.path().join("data");

@@ -1,13 +1,13 @@
 //! The file `LOCATION`, by which a data directory knows whether it is a copy.
 //!
-//! The file records its own [identity](FileId), and that of its directory. A rename or a remount keeps both, and a copy does not. The
-//! node replaces the file as its log grows, so an older version that is written over it does not match either.
+//! The file records its own [identity](FileId), and those of its directory and the log's. A rename or a remount keeps them, and a copy
+//! does not. The node replaces the file as its log grows, so an older version that is written over it does not match either.
 //!
 //! ```text
 //! version 1
-//! INODE BIRTH_TIME INODE BIRTH_TIME INODE BIRTH_TIME     of the file, the directory and its parent
-//! ADDRESS                                                that the node has advertised
-//! PATH                                                   of the directory
+//! INODE BIRTH_TIME …     of the file, the directory, its `log` and its parent
+//! ADDRESS                that the node has advertised
+//! PATH                   of the directory, absolute and without links
 //! ```
 //!
 //! A directory without the file is new or comes from 0.3.6, and counts as an original. Any other contents mean a copy that may run anywhere.
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use d_engine_core::directory::OpenDirectory;
-use d_engine_core::{LogId, Result};
+use d_engine_core::{Error, LogId, Result};
 use d_engine_raft::Status;
 use d_engine_types::platform;
 
@@ -40,6 +40,7 @@ pub(crate) struct Copied {
 struct Record {
     file: FileId,
     dir: FileId,
+    log: FileId,
     parent: FileId,
     address: String,
     path: PathBuf,
@@ -53,6 +54,7 @@ impl Copied {
         if let Some(record) = &original
             && record.file.is(FileId::of(&dir.join(LOCATION))?)
             && record.dir.is(FileId::of(dir)?)
+            && FileId::of(&dir.join(LOG)).ok().is_none_or(|log| record.log.is_unknown() || record.log.is(log))
         {
             return Ok(None);
         }
@@ -87,8 +89,8 @@ impl Record {
         let [VERSION, ids, address, path] = lines[..] else { return None };
         let numbers: Vec<u64> = ids.split(' ').map(|digits| digits.parse().ok()).collect::<Option<_>>()?;
         let ids: Vec<FileId> = numbers.chunks_exact(2).map(|id| FileId { inode: id[0], born_ns: id[1] }).collect();
-        let [file, dir, parent] = ids[..] else { return None };
-        Some(Self { file, dir, parent, address: address.to_owned(), path: path.into() })
+        let [file, dir, log, parent] = ids[..] else { return None };
+        Some(Self { file, dir, log, parent, address: address.to_owned(), path: path.into() })
     }
 }
 
@@ -128,8 +130,12 @@ pub fn is_copy(dir: &Path) -> Result<bool> {
     Ok(Copied::find(dir)?.is_some())
 }
 
-/// Makes a copy count as an original from its next start, although it may have forgotten votes and entries.
+/// Makes a copy count as an original from its next start, although it may have forgotten votes and entries. Refuses one that shares
+/// files with another directory.
 pub fn trust_copy(dir: &Path) -> Result<()> {
+    if let Some(file) = Copied::find(dir)?.and_then(|copy| copy.shared_file()) {
+        return Err(Error::invalid(format!("{} is a link to a file of another directory", file.display())));
+    }
     remove_file(&dir.join(LOCATION))
 }
 
@@ -164,8 +170,10 @@ impl Location {
         let file = dir.join(LOCATION);
         let temporary = file.with_extension("tmp");
         let created = create(&temporary).map_err(io_error("creating", &temporary))?;
-        let path = self.dir.path();
-        let ids = [FileId::of(&temporary)?, FileId::of(dir)?, FileId::of(parent(path))?];
+        let path = self.dir.path().canonicalize().map_err(io_error("resolving", dir))?;
+        // A program may keep its log elsewhere.
+        let log = FileId::of(&dir.join(LOG)).unwrap_or_default();
+        let ids = [FileId::of(&temporary)?, FileId::of(dir)?, log, FileId::of(parent(&path))?];
         let ids = ids.map(|FileId { inode, born_ns }| format!("{inode} {born_ns}")).join(" ");
         write_synced(Ok(created), &temporary, format!("{VERSION}\n{ids}\n{}\n{}\n", self.address, path.display()))?;
         fs::rename(&temporary, &file).map_err(io_error("naming", &file))?;
@@ -185,7 +193,7 @@ mod tests {
     #[test]
     fn version_1_stays_readable() {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join(LOCATION), "version 1\n7 8 9 10 11 12\nnode:1\n/no/such/data\n").unwrap();
+        fs::write(dir.path().join(LOCATION), "version 1\n7 8 9 10 11 12 13 14\nnode:1\n/no/such/data\n").unwrap();
         let copy = Copied::find(dir.path()).unwrap().unwrap();
         assert_eq!((copy.former_address(), copy.is_replacement()), (Some("node:1"), false));
         mark_as_replacement(dir.path()).unwrap();
@@ -207,6 +215,11 @@ mod tests {
         record(&new);
         fs::write(new.join(LOCATION), earlier).unwrap();
         assert!(is_copy(&new).unwrap());
+
+        record(&new);
+        fs::rename(new.join(LOG), root.path().join("newer log")).unwrap();
+        fs::create_dir(new.join(LOG)).unwrap();
+        assert!(is_copy(&new).unwrap(), "only the log was put back");
     }
 
     #[cfg(unix)]
@@ -220,7 +233,7 @@ mod tests {
         fs::hard_link(original.join(LOCATION), copy.join(LOCATION)).unwrap();
         let shared = || Copied::find(&copy).unwrap().unwrap().shared_file();
         assert_eq!(shared(), Some(copy.join(LOCATION)));
-        assert!(!is_copy(&original).unwrap());
+        assert!(!is_copy(&original).unwrap() && trust_copy(&copy).is_err());
 
         record(&original);
         fs::hard_link(copy.join(LOCATION), copy.join("snapshots/own")).unwrap();

@@ -9,7 +9,7 @@ use super::fs::io_error;
 use super::os::inode;
 
 /// A part is 0 if the system does not report it.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(crate) struct FileId {
     pub(crate) inode: u64,
     pub(crate) born_ns: u64,
@@ -20,6 +20,10 @@ impl FileId {
         let file = path.metadata().map_err(io_error("reading", path))?;
         let born = file.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         Ok(Self { inode: inode(&file), born_ns: born.map_or(0, |since| since.as_nanos() as u64) })
+    }
+
+    pub(crate) fn is_unknown(self) -> bool {
+        self.inode == 0 && self.born_ns == 0
     }
 
     /// Whether nothing shows that `other` is a different file.
