@@ -52,7 +52,8 @@ impl Copied {
         let Some(bytes) = read_optional(&dir.join(LOCATION))? else { return Ok(None) };
         let original = Record::parse(&String::from_utf8_lossy(&bytes));
         if let Some(record) = &original
-            && record.file.is(FileId::of(&dir.join(LOCATION))?)
+            // Windows gives a file the birth time of the one that it replaces.
+            && (cfg!(windows) || record.file.is(FileId::of(&dir.join(LOCATION))?))
             && record.dir.is(FileId::of(dir)?)
             && FileId::of(&dir.join(LOG)).ok().is_none_or(|log| record.log.is_unknown() || record.log.is(log))
         {
