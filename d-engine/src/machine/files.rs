@@ -11,7 +11,6 @@ use d_engine_types::space::{LARGE_JOB_BYTES, Need, Volume, check_optional_copy};
 
 use super::Machine;
 use super::size::StateSize;
-use crate::data_dir::location::Location;
 use crate::file_names::{KV, STATE};
 use crate::remote::OwnStores;
 use crate::remote::claims::Claim;
@@ -28,7 +27,6 @@ pub(crate) struct StateFiles {
     pub(crate) snapshots: Arc<SnapshotStore>,
     pub(crate) own_stores: OwnStores,
     pub(crate) claims: Arc<Vec<Claim>>,
-    pub(crate) location: Option<Arc<Location>>,
     /// A custom state machine is known to write a second copy of each snapshot that it installs.
     pub(crate) copies_snapshots: bool,
     estimated_bytes: AtomicU64,
@@ -46,7 +44,6 @@ impl StateFiles {
             snapshots,
             own_stores: OwnStores::Unknown,
             claims: Arc::default(),
-            location: None,
             copies_snapshots: false,
             estimated_bytes: AtomicU64::new(0),
             portable_bytes: AtomicU64::new(0),

@@ -30,6 +30,7 @@ use tokio::time::Instant;
 
 use crate::NodeConfig;
 use crate::apply::access_floor::AccessFloor;
+use crate::data_dir::location::Location;
 use crate::event_loop::EventLoop;
 use crate::event_loop::failures::kind_of;
 use crate::machine::Machine;
@@ -77,6 +78,7 @@ pub(crate) struct NodeCore {
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) snapshots: Arc<SnapshotStore>,
     pub(crate) state_files: Arc<StateFiles>,
+    pub(crate) location: Option<Arc<Location>>,
     applied: Arc<AtomicU64>,
     clock: Arc<dyn Clock>,
     work: Arc<Work>,
@@ -115,6 +117,7 @@ pub(crate) struct NodeParts {
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) snapshots: Arc<SnapshotStore>,
     pub(crate) state_files: Arc<StateFiles>,
+    pub(crate) location: Option<Arc<Location>>,
     pub(crate) applied: Arc<AtomicU64>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) work: Arc<Work>,
@@ -145,6 +148,7 @@ impl NodeCore {
             transport: parts.transport,
             snapshots: parts.snapshots,
             state_files: parts.state_files,
+            location: parts.location,
             clock: parts.clock,
             work: parts.work,
             applied,

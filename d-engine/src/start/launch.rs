@@ -75,7 +75,6 @@ pub(super) fn launch(setup: Setup, prepared: Prepared, listener: Option<Listener
     let mut state_files = StateFiles::new(dir.as_ref().map(|dir| dir.path().to_path_buf()), Arc::clone(&snapshots));
     state_files.own_stores = own_stores;
     state_files.claims = claims;
-    state_files.location = location;
     state_files.copies_snapshots = machine.link().is_some_and(|link| link.copies_snapshots);
     let node = Arc::new_cyclic(|node| {
         Running::new(NodeParts {
@@ -86,6 +85,7 @@ pub(super) fn launch(setup: Setup, prepared: Prepared, listener: Option<Listener
             view: Arc::clone(&view),
             snapshots: Arc::clone(&snapshots),
             state_files: Arc::new(state_files),
+            location,
             applied: Arc::clone(&applied),
             clock: Arc::clone(&clock),
             work: Arc::clone(&work),

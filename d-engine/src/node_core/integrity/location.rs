@@ -27,7 +27,7 @@ pub(crate) async fn renew_at_shutdown(node: &NodeCore) {
 }
 
 fn renew_once(node: &NodeCore) -> impl Future<Output = ()> + use<> {
-    let location = node.state_files.location.as_ref().map(Arc::clone);
+    let location = node.location.as_ref().map(Arc::clone);
     let status = node.view.status();
     async move {
         if let Some(location) = location {
