@@ -226,6 +226,7 @@ fn reinstall(world: &mut World, _: usize) -> Checked {
         0 => Vec::new(),
         1 => vec!["--id=999".to_owned(), format!("{way}={}", world.advertised(contact))],
         _ => {
+            init(world, neighbour)?;
             world.start(neighbour)?;
             settle_hosts(world, &[neighbour], None)?;
             vec![format!("--id={}", world.hosts[host].id), format!("{way}={}", world.advertised(neighbour))]
