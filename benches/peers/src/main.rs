@@ -11,7 +11,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use cluster_bench::Work;
 
 mod alternate;
 mod cluster;
@@ -26,7 +25,7 @@ mod unary;
 use alternate::Rounds;
 use cluster::Data;
 use sqlite::ours::Ids;
-use sqlite::with_crate::{self, Writes};
+use sqlite::with_crate::{self, Mode};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -47,9 +46,8 @@ enum Comparison {
         /// Compares SQLite on d-engine with hiqlite instead, with the callers in this member
         #[arg(long, value_name = "MEMBER", conflicts_with = "value_bytes")]
         sqlite: Option<sqlite::Place>,
-        /// The kinds of calls with `--sqlite`
-        #[arg(long, value_delimiter = ',', default_value = "put,get", requires = "sqlite")]
-        works: Vec<Work>,
+        #[command(flatten)]
+        calls: sqlite::Calls,
         /// With `--sqlite`, compares `call` and callers' keys with writes that have no ID, instead of hiqlite
         #[arg(long, requires = "sqlite")]
         ids: bool,
@@ -87,6 +85,8 @@ enum Comparison {
     #[command(hide = true)]
     SqliteMemberWithoutIds { arguments: Vec<String> },
     #[command(hide = true)]
+    SqliteMemberWithDefaults { arguments: Vec<String> },
+    #[command(hide = true)]
     SqliteMemberWithStatements { arguments: Vec<String> },
     #[command(hide = true)]
     SqliteMemberWithCommands { arguments: Vec<String> },
@@ -94,20 +94,21 @@ enum Comparison {
 
 fn main() -> ExitCode {
     let result = match Arguments::parse().comparison {
-        Comparison::Cluster { dir, sqlite: Some(place), works, ids, of_crate, data, rounds } => {
+        Comparison::Cluster { dir, sqlite: Some(place), calls, ids, of_crate, data, rounds } => {
             let systems = match (ids, of_crate) {
                 (true, _) => sqlite::WITH_AND_WITHOUT_IDS,
                 (_, true) => sqlite::WITH_AND_WITHOUT_CRATE,
                 _ => sqlite::WITH_HIQLITE,
             };
-            sqlite::measure(&dir, data, place, systems, &works, &rounds)
+            sqlite::measure(&dir, data, place, systems, &calls, &rounds)
         }
         Comparison::SqliteMember { arguments } => sqlite::ours::serve(Ids::Library, &arguments),
         Comparison::SqliteMemberWithKeys { arguments } => sqlite::ours::serve(Ids::Keys, &arguments),
         Comparison::SqliteMemberWithRandomKeys { arguments } => sqlite::ours::serve(Ids::RandomKeys, &arguments),
         Comparison::SqliteMemberWithoutIds { arguments } => sqlite::ours::serve(Ids::None, &arguments),
-        Comparison::SqliteMemberWithStatements { arguments } => with_crate::serve(Writes::Statements, &arguments),
-        Comparison::SqliteMemberWithCommands { arguments } => with_crate::serve(Writes::Typed, &arguments),
+        Comparison::SqliteMemberWithDefaults { arguments } => with_crate::serve(Mode::Defaults, &arguments),
+        Comparison::SqliteMemberWithStatements { arguments } => with_crate::serve(Mode::Statements, &arguments),
+        Comparison::SqliteMemberWithCommands { arguments } => with_crate::serve(Mode::Typed, &arguments),
         Comparison::Cluster { dir, data, rounds, .. } => cluster::measure(&dir, data, &rounds),
         Comparison::Consensus { dir, rounds } => consensus::measure(&dir, &rounds),
         Comparison::System { name, dir, data } => serve::serve(&name, &dir, data),

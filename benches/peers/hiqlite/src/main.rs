@@ -6,16 +6,11 @@ use hiqlite::{Client, LogSync, Node, NodeConfig, Param};
 
 #[path = "../../src/sqlite/member.rs"]
 mod member;
+#[path = "../../src/sqlite/workload.rs"]
+mod workload;
 
-use member::{Called, Member, SNAPSHOT_ENTRIES, Seat, State};
-
-/// The table and the work of `sqlite/items.rs` in the program that measures.
-const SCHEMA: &str = "CREATE TABLE IF NOT EXISTS items (sku TEXT PRIMARY KEY, quantity INTEGER NOT NULL) WITHOUT ROWID";
-const RECEIVE: &str =
-    "INSERT INTO items (sku, quantity) VALUES (?1, ?2) ON CONFLICT DO UPDATE SET quantity = quantity + ?2";
-const GET: &str = "SELECT * FROM items WHERE sku = ?1";
-/// hiqlite requires secrets. The members listen only on loopback.
-const SECRET: &str = "not-a-secret-but-a-benchmark";
+use member::{Called, Member, SECRET, Seat, State};
+use workload::{Call, Request, SCHEMA, Statement, Value};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -30,7 +25,6 @@ fn main() -> Result<(), Box<dyn Error>> {
         data_dir: seat.dir.display().to_string().into(),
         secret_raft: SECRET.into(),
         secret_api: SECRET.into(),
-        raft_config: NodeConfig::default_raft_config(SNAPSHOT_ENTRIES),
         ..NodeConfig::default()
     };
     match mode.as_str() {
@@ -49,28 +43,45 @@ struct Hiqlite(Client);
 
 impl Member for Hiqlite {
     async fn prepare(&self) -> Called {
-        self.0.execute(SCHEMA, Vec::new()).await.map(drop).map_err(|error| error.to_string())
+        self.0.txn(SCHEMA.map(|sql| (sql, Vec::new()))).await.map(drop).map_err(text)
     }
 
-    async fn receive(&self, sku: String, quantity: u32, waits: bool) -> Called {
-        if waits {
-            return Err("this program cannot wait for a write to be applied".to_owned());
+    async fn call(&self, call: Call) -> Called {
+        match call.request() {
+            Request::Write(mut all) if all.len() == 1 => {
+                let (sql, params) = bound(all.remove(0));
+                self.0.execute(sql, params).await.map(drop).map_err(text)
+            }
+            Request::Write(all) => {
+                let results = self.0.txn(Vec::from_iter(all.into_iter().map(bound))).await.map_err(text)?;
+                results.into_iter().try_for_each(|result| result.map(drop).map_err(text))
+            }
+            Request::Read(query) => {
+                let (sql, params) = bound(query);
+                member::found(!self.0.query_consistent(sql, params).await.map_err(text)?.is_empty())
+            }
         }
-        let values = vec![Param::from(sku), Param::from(i64::from(quantity))];
-        self.0.execute(RECEIVE, values).await.map(drop).map_err(|error| error.to_string())
-    }
-
-    async fn get(&self, sku: String) -> Called {
-        let rows = self.0.query_consistent(GET, vec![Param::from(sku)]).await.map_err(|error| error.to_string())?;
-        if rows.len() == 1 { Ok(()) } else { Err("an item is missing".to_owned()) }
     }
 
     async fn state(&self) -> State {
         let Ok(metrics) = self.0.metrics_db().await else { return State::default() };
         let voters = metrics.membership_config.membership().voter_ids().count();
         State {
-            leader: metrics.current_leader.filter(|_| voters == 3),
-            purged: metrics.purged.map_or(0, |id| id.index),
+            is_leader: metrics.current_leader == Some(metrics.id),
+            is_settled: metrics.current_leader.is_some() && voters == 3,
         }
     }
+}
+
+fn bound((sql, values): Statement) -> (&'static str, Vec<Param>) {
+    let param = |value| match value {
+        Value::Integer(number) => Param::Integer(number),
+        Value::Text(text) => Param::Text(text),
+        Value::Blob(bytes) => Param::Blob(bytes),
+    };
+    (sql, values.into_iter().map(param).collect())
+}
+
+fn text(error: hiqlite::Error) -> String {
+    error.to_string()
 }

@@ -1,15 +1,23 @@
-//! The table that all members of ours use, and the work of a write and a read.
+//! The workload `items` as a command, for the state machine that is written by hand and for typed commands.
 
 use d_engine_sqlite::rusqlite::{Connection, OptionalExtension as _, Params, Result};
 use serde::{Deserialize, Serialize};
 
-pub const SCHEMA: &str = "CREATE TABLE items (sku TEXT PRIMARY KEY, quantity INTEGER NOT NULL) WITHOUT ROWID";
+use super::workload::{self, Call};
+
+pub const SCHEMA: &str = workload::SCHEMA[0];
 
 /// Adds to the stock of an item, which need not exist.
 #[derive(Serialize, Deserialize)]
 pub struct Receive {
     pub sku: String,
     pub quantity: u32,
+}
+
+impl From<Call> for Receive {
+    fn from(call: Call) -> Self {
+        Self { sku: call.sku(), quantity: call.quantity() }
+    }
 }
 
 #[derive(Serialize, Deserialize)]

@@ -12,8 +12,10 @@ use d_engine_harness::load::Load;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-/// Both systems take a snapshot and purge their log after this many entries, which is hiqlite's default.
-pub const SNAPSHOT_ENTRIES: u64 = 10_000;
+use super::workload::{Call, Workload};
+
+/// The members listen only on loopback.
+pub const SECRET: &str = "6f1c9a3e52d847b0a9e4c7128d35f60b47e2a81c93d05f6ab7c41e8920d3f5a6";
 /// Writes in flight while the table is filled.
 const FILL_IN_FLIGHT: u64 = 100;
 
@@ -21,16 +23,12 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 /// The outcome of a call.
 pub type Called = std::result::Result<(), String>;
 
-/// A running member with a table of items.
+/// A running member with the tables of the workloads.
 pub trait Member: Send + Sync + 'static {
-    /// Creates the table, unless the system has done that.
+    /// Creates the tables, unless the system has done that.
     fn prepare(&self) -> impl Future<Output = Called>;
 
-    /// Adds to the stock of an item. With `waits`, returns only once a local query would see that.
-    fn receive(&self, sku: String, quantity: u32, waits: bool) -> impl Future<Output = Called> + Send;
-
-    /// Reads an item linearizably, and fails if it does not exist.
-    fn get(&self, sku: String) -> impl Future<Output = Called> + Send;
+    fn call(&self, call: Call) -> impl Future<Output = Called> + Send;
 
     fn state(&self) -> impl Future<Output = State>;
 }
@@ -38,10 +36,9 @@ pub trait Member: Send + Sync + 'static {
 /// What a member knows about its cluster.
 #[derive(Debug, Default)]
 pub struct State {
-    /// The leader, if there is one and all three members vote.
-    pub leader: Option<u64>,
-    /// The last entry that this member has purged from its log.
-    pub purged: u64,
+    pub is_leader: bool,
+    /// Whether it knows a leader, and all three members vote.
+    pub is_settled: bool,
 }
 
 /// The arguments of a member's process after its mode: `ID DIR PORT...`, with two ports for each member.
@@ -80,30 +77,30 @@ pub fn serve<M: Member>(start: impl Future<Output = Result<M>>) -> Result<()> {
 
 async fn respond<M: Member>(member: &Arc<M>, request: &Value) -> Result<Value> {
     let number = |name: &str| request[name].as_u64().ok_or_else(|| format!("{request} lacks {name}"));
+    let workload = || serde_json::from_value::<Workload>(request["workload"].clone());
     match request["do"].as_str() {
         Some("state") => {
-            let State { leader, purged } = member.state().await;
-            Ok(json!({ "leader": leader, "purged": purged }))
+            let State { is_leader, is_settled } = member.state().await;
+            Ok(json!({ "leads": u64::from(is_leader), "settled": u64::from(is_settled) }))
         }
         Some("probe") => {
             member.prepare().await?;
-            member.receive(sku(0), 1, false).await?;
-            member.get(sku(0)).await?;
+            for writes in [true, false] {
+                member.call(Call { workload: workload()?, writes, key: 0, random: 0 }).await?;
+            }
             Ok(json!({}))
         }
-        Some("fill") => fill(member, number("keys")?).await.map(|()| json!({})),
+        Some("fill") => fill(member, workload()?, number("keys")?).await.map(|()| json!({})),
         Some("round") => {
-            let keys = number("keys")?;
+            let workload = workload()?;
+            let keys = workload.keys(number("keys")?);
             let writes = request["writes"] == true;
-            let waits = request["waits"] == true;
             let round = Duration::from_nanos(number("nanoseconds")?);
             let load = Load { clients: usize::try_from(number("clients")?)?, rate: None, round, rounds: 1 };
             let member = Arc::clone(member);
             let call = move |random: u64| {
                 let member = Arc::clone(&member);
-                let sku = sku(random % keys);
-                let quantity = 1 + (random >> 60) as u32;
-                async move { if writes { member.receive(sku, quantity, waits).await } else { member.get(sku).await } }
+                async move { member.call(Call { workload, writes, key: random % keys, random }).await }
             };
             Ok(load.round(call).await?.json())
         }
@@ -111,13 +108,13 @@ async fn respond<M: Member>(member: &Arc<M>, request: &Value) -> Result<Value> {
     }
 }
 
-async fn fill<M: Member>(member: &Arc<M>, keys: u64) -> Result<()> {
+async fn fill<M: Member>(member: &Arc<M>, workload: Workload, keys: u64) -> Result<()> {
     let mut writers = JoinSet::new();
     for first in 0..FILL_IN_FLIGHT {
         let member = Arc::clone(member);
         writers.spawn(async move {
-            for key in (first..keys).step_by(FILL_IN_FLIGHT as usize) {
-                member.receive(sku(key), 1, false).await?;
+            for key in (first..workload.keys(keys)).step_by(FILL_IN_FLIGHT as usize) {
+                member.call(Call { workload, writes: true, key, random: fastrand::u64(..) }).await?;
             }
             Ok(())
         });
@@ -125,6 +122,7 @@ async fn fill<M: Member>(member: &Arc<M>, keys: u64) -> Result<()> {
     Ok(writers.join_all().await.into_iter().collect::<Called>()?)
 }
 
-fn sku(key: u64) -> String {
-    format!("item-{key:011}")
+/// The outcome of a read.
+pub fn found(is_found: bool) -> Called {
+    if is_found { Ok(()) } else { Err("a row is missing".to_owned()) }
 }

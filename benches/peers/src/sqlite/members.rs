@@ -4,8 +4,6 @@ use std::cell::{Cell, RefCell};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
-use std::rc::Rc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_bench::Work;
@@ -14,20 +12,24 @@ use d_engine_harness::processes::free_ports;
 use serde_json::{Value, json};
 
 use super::Place;
+use super::workload::Workload;
 use crate::Result;
 use crate::subject::Measure;
 
-/// A round of writes that lasts this long must include a purge of the log. Shorter ones may flatter a system.
-const ROUND_WITH_PURGE: Duration = Duration::from_secs(20);
-
-/// A program next to this one, and its first argument.
+/// A system, whose members run a program next to this one with the first argument `mode`.
 pub struct Program {
+    pub name: &'static str,
+    /// When a write is acknowledged.
+    pub acknowledged: &'static str,
     pub file: &'static str,
     pub mode: &'static str,
 }
 
 pub struct Members {
+    name: &'static str,
+    about: String,
     processes: Vec<RefCell<Process>>,
+    workload: Workload,
     keys: u64,
     place: Place,
     /// The index of the process in which the callers run.
@@ -35,7 +37,7 @@ pub struct Members {
 }
 
 impl Members {
-    pub fn start(program: &Program, dir: &Path, keys: u64, place: Place) -> Result<Rc<Self>> {
+    pub fn start(program: &Program, dir: &Path, workload: Workload, keys: u64, place: Place) -> Result<Self> {
         let path = std::env::current_exe()?.with_file_name(program.file);
         let ports: Vec<String> = free_ports(6)?.iter().map(u16::to_string).collect();
         let start = |id: u64| {
@@ -49,12 +51,8 @@ impl Members {
             Ok(RefCell::new(Process { child, responses }))
         };
         let processes = (1..=3).map(start).collect::<Result<_>>()?;
-        Ok(Rc::new(Self { processes, keys, place, caller: Cell::new(0) }))
-    }
-
-    /// With `waits`, each write is followed by a wait until the caller's member has applied it.
-    pub fn subject(self: &Rc<Self>, name: &'static str, about: &str, waits: bool) -> Box<dyn Measure> {
-        Box::new(Callers { members: Rc::clone(self), name, about: about.to_owned(), waits })
+        let about = format!("three processes; acknowledged: {}", program.acknowledged);
+        Ok(Self { name: program.name, about, processes, workload, keys, place, caller: Cell::new(0) })
     }
 
     fn ask_caller(&self, request: &Value) -> Result<Value> {
@@ -75,15 +73,8 @@ impl Members {
     }
 }
 
-struct Callers {
-    members: Rc<Members>,
-    name: &'static str,
-    about: String,
-    waits: bool,
-}
-
 #[async_trait(?Send)]
-impl Measure for Callers {
+impl Measure for Members {
     fn name(&self) -> &'static str {
         self.name
     }
@@ -93,45 +84,37 @@ impl Measure for Callers {
     }
 
     fn works(&self) -> &'static [Work] {
-        if self.waits { &[Work::Put] } else { &[Work::Put, Work::Get] }
+        if self.workload == Workload::Mixed { &[Work::Get] } else { &[Work::Put, Work::Get] }
     }
 
     async fn fill(&self) -> Result<()> {
-        self.members.ask_caller(&json!({ "do": "fill", "keys": self.members.keys })).map(drop)
+        self.ask_caller(&json!({ "do": "fill", "workload": self.workload, "keys": self.keys })).map(drop)
     }
 
     async fn probe(&mut self) -> Result<u64> {
-        let members = &self.members;
-        let leaders = members.states("leader")?;
-        let agreed = leaders[0].filter(|_| leaders.iter().all(|leader| *leader == leaders[0]));
-        let leader = agreed.ok_or("the members do not agree on a leader")?;
-        let caller = match members.place {
-            Place::Leader => leader - 1,
-            Place::Follower => leader % 3,
-        };
-        members.caller.set(usize::try_from(caller)?);
-        members.ask_caller(&json!({ "do": "probe" }))?;
-        Ok(leader)
+        let is_settled = self.states("settled")?.iter().all(|settled| *settled == Some(1));
+        let leader = self.states("leads")?.iter().position(|leads| *leads == Some(1));
+        let leader = leader.filter(|_| is_settled).ok_or("the members are not three voters with a leader")?;
+        self.caller.set(match self.place {
+            Place::Leader => leader,
+            Place::Follower => (leader + 1) % 3,
+        });
+        self.ask_caller(&json!({ "do": "probe", "workload": self.workload }))?;
+        Ok(leader as u64 + 1)
     }
 
     async fn round(&self, work: Work, load: &Load) -> Result<Round> {
-        let members = &self.members;
         let writes = work == Work::Put;
         let request = json!({
-            "do": "round", "writes": writes, "waits": self.waits, "keys": members.keys, "clients": load.clients,
+            "do": "round", "writes": writes, "workload": self.workload, "keys": self.keys, "clients": load.clients,
             "nanoseconds": u64::try_from(load.round.as_nanos())?,
         });
-        let leaders = members.states("leader")?;
-        let purged = members.states("purged")?;
-        let cost = members.cost();
-        let mut round = Round::from_json(&members.ask_caller(&request)?)?;
-        round.set_cost(members.cost().since(cost));
-        if members.states("leader")? != leaders {
+        let leaders = self.states("leads")?;
+        let cost = self.cost();
+        let mut round = Round::from_json(&self.ask_caller(&request)?)?;
+        round.set_cost(self.cost().since(cost));
+        if self.states("leads")? != leaders {
             return Err("the leader changed during a round".into());
-        }
-        let have_all_purged = members.states("purged")?.iter().zip(&purged).all(|(now, before)| now > before);
-        if writes && load.round >= ROUND_WITH_PURGE && !have_all_purged {
-            return Err("a member did not purge its log during a round".into());
         }
         Ok(round)
     }

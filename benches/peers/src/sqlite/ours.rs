@@ -9,7 +9,8 @@ use d_engine::{Node, NodeConfig};
 
 use super::by_hand::{Command, Inventory, translate};
 use super::items::{self, Receive, Stock};
-use super::member::{self, Called, Member, SNAPSHOT_ENTRIES, Seat, State};
+use super::member::{self, Called, Member, Seat, State};
+use super::workload::Call;
 use crate::Result;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,17 +33,16 @@ pub fn serve(ids: Ids, arguments: &[String]) -> Result<()> {
     let seat = Seat::parse(arguments)?;
     member::serve(async {
         let database = OnDiskHandle::new();
-        let node = Node::builder(config(&seat)).open_state_machine(database.opener()).start().await?;
+        let node = Node::builder(baseline_config(&seat)).open_state_machine(database.opener()).start().await?;
         node.wait_ready(READY_TIMEOUT).await?;
         Ok(Ours { node, database, ids, keys: AtomicU64::new(0) })
     })
 }
 
-pub(super) fn config(seat: &Seat) -> NodeConfig {
+/// Without TLS, which would hide part of the differences between these members.
+pub(super) fn baseline_config(seat: &Seat) -> NodeConfig {
     let peers = (1..=3).map(|id| (id, seat.address(id, 0)));
-    let mut config = NodeConfig::new(seat.id, &seat.dir).listen(seat.address(seat.id, 0)).peers(peers).new_cluster();
-    config.snapshot.entries = SNAPSHOT_ENTRIES;
-    config
+    NodeConfig::new(seat.id, &seat.dir).listen(seat.address(seat.id, 0)).peers(peers).new_cluster()
 }
 
 struct Ours {
@@ -58,21 +58,30 @@ impl Member for Ours {
         Ok(())
     }
 
-    async fn receive(&self, sku: String, quantity: u32, waits: bool) -> Called {
+    async fn call(&self, call: Call) -> Called {
+        if call.writes { self.receive(call.into()).await } else { self.get(call.sku()).await }
+    }
+
+    async fn state(&self) -> State {
+        State::from(&self.node)
+    }
+}
+
+impl Ours {
+    async fn receive(&self, receive: Receive) -> Called {
         let number = || self.keys.fetch_add(1, Ordering::Relaxed);
         let key = match self.ids {
             Ids::Keys => Some(format!("{}-{}", self.node.id(), number())),
             Ids::RandomKeys => Some(format!("{:016x}-{}", RandomState::new().hash_one(()), number())),
             Ids::Library | Ids::None => None,
         };
-        let command = serde_json::to_vec(&Command { key, receive: Receive { sku, quantity } }).map_err(text)?;
+        let command = serde_json::to_vec(&Command { key, receive }).map_err(text)?;
         let reply = match self.ids {
             Ids::None => self.node.propose(command).await,
             _ => self.node.call(command).await,
         };
         let reply = reply.map_err(text)?;
-        serde_json::from_slice::<Stock>(&reply.response).map_err(text)?;
-        if waits { self.node.wait_applied(reply.at).await.map_err(text) } else { Ok(()) }
+        serde_json::from_slice::<Stock>(&reply.response).map(drop).map_err(text)
     }
 
     async fn get(&self, sku: String) -> Called {
@@ -82,12 +91,15 @@ impl Member for Ours {
         } else {
             self.database.read(move |view| items::get(view, &sku).map_err(translate)).await
         };
-        item.map_err(text)?.map(drop).ok_or_else(|| "an item is missing".to_owned())
+        member::found(item.map_err(text)?.is_some())
     }
+}
 
-    async fn state(&self) -> State {
-        let status = self.node.status();
-        State { leader: status.leader, purged: status.purged }
+impl From<&Node> for State {
+    fn from(node: &Node) -> Self {
+        let status = node.status();
+        let voters = status.members.iter().filter(|member| !member.is_learner()).count();
+        Self { is_leader: node.is_leader(), is_settled: status.leader.is_some() && voters == 3 }
     }
 }
 
