@@ -20,7 +20,7 @@ use crate::proto::mvccpb::KeyValue;
 use crate::snapshot_file::{Contents, Writer};
 
 /// Bytes of a snapshot in one response.
-const CHUNK_BYTES: u64 = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 pub(crate) async fn status(call: &Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
     call.check_locally(&[]).await?;
@@ -148,12 +148,7 @@ pub(crate) fn snapshot(call: Call, _: Messages<pb::SnapshotRequest>) -> Messages
             let remaining_bytes = file.remaining_bytes();
             call.caller.continue_download().map_err(|error| call.status_of(error))?;
             Result::Ok(Some((
-                pb::SnapshotResponse {
-                    header,
-                    remaining_bytes,
-                    blob: blob.into(),
-                    version: CLUSTER_VERSION.to_owned(),
-                },
+                pb::SnapshotResponse { header, remaining_bytes, blob, version: CLUSTER_VERSION.to_owned() },
                 (call, file, scratch),
             )))
         };
@@ -186,7 +181,7 @@ async fn write_snapshot(call: &Call) -> Result<(Contents, Scratch, u64)> {
     if call.is_access_on() {
         writer.protect();
     }
-    let file = on_disk(call, move || writer.finish_in_place(etcd_revision(revision))).await?;
+    let file = on_disk(call, move || writer.into_contents(etcd_revision(revision))).await?;
     audited.finish(&Ok(()));
     Ok((file, scratch, revision))
 }

@@ -26,9 +26,14 @@ pub(super) struct Revision {
 }
 
 impl Revision {
+    pub(super) const LEN: usize = 17;
+
     /// `sub` counts the changes of one transaction.
-    pub(super) fn encode(main: i64, sub: i64) -> Vec<u8> {
-        [&main.to_be_bytes()[..], b"_", &sub.to_be_bytes()].concat()
+    pub(super) fn encode(main: i64, sub: i64) -> [u8; Self::LEN] {
+        let mut bytes = [b'_'; Self::LEN];
+        bytes[..8].copy_from_slice(&main.to_be_bytes());
+        bytes[9..].copy_from_slice(&sub.to_be_bytes());
+        bytes
     }
 
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {

@@ -8,6 +8,8 @@ use std::io::{self, BufWriter, Write as _};
 use d_engine_core::snapshot::Steady;
 
 use super::io_at::read_at;
+use super::schema::Revision;
+use super::tree_writer::narrow;
 
 const RUN_BYTES: usize = 8 << 20;
 /// The size of one read or write.
@@ -29,7 +31,9 @@ pub(super) struct Spool {
 struct Spooled {
     revision: i64,
     offset: u64,
-    len: usize,
+    len: u32,
+    /// Its number within its revision, once the spool is complete.
+    number: u32,
 }
 
 /// A complete spool.
@@ -37,6 +41,8 @@ pub(super) struct Sorted {
     pub(super) file: File,
     records: Vec<Spooled>,
     run_ends: Vec<u64>,
+    /// The latest piece of each run, and its offset.
+    pieces: Vec<(u64, Vec<u8>)>,
 }
 
 impl Spool {
@@ -49,7 +55,7 @@ impl Spool {
         if self.run.len() + record.len() > RUN_BYTES {
             self.end_run()?;
         }
-        self.records.push(Spooled { revision, offset: self.run.len() as u64, len: record.len() });
+        self.records.push(Spooled { revision, offset: self.run.len() as u64, len: narrow(record.len())?, number: 0 });
         self.run.extend_from_slice(record);
         Ok(())
     }
@@ -57,19 +63,28 @@ impl Spool {
     pub(super) fn finish(mut self) -> io::Result<Sorted> {
         self.end_run()?;
         self.records.sort_unstable();
-        Ok(Sorted { file: self.file.into_inner()?.into_inner(), records: self.records, run_ends: self.run_ends })
+        for records in self.records.chunk_by_mut(|one, other| one.revision == other.revision) {
+            records.iter_mut().zip(0..).for_each(|(record, number)| record.number = number);
+        }
+        let pieces = vec![(0, Vec::new()); self.run_ends.len()];
+        Ok(Sorted {
+            file: self.file.into_inner()?.into_inner(),
+            records: self.records,
+            run_ends: self.run_ends,
+            pieces,
+        })
     }
 
     fn end_run(&mut self) -> io::Result<()> {
         let records = &mut self.records[self.run_start..];
         records.sort_unstable();
         for record in &*records {
-            self.file.write_all(&self.run[record.offset as usize..][..record.len])?;
+            self.file.write_all(&self.run[record.offset as usize..][..record.len as usize])?;
         }
         let mut end = self.run_ends.last().copied().unwrap_or(0);
         for record in records {
             record.offset = end;
-            end += record.len as u64;
+            end += u64::from(record.len);
         }
         self.run.clear();
         self.run_start = self.records.len();
@@ -88,25 +103,31 @@ impl Sorted {
         self.records.last().map(|record| record.revision)
     }
 
-    /// Reads the records in order, each with its revision and its number within that.
-    pub(super) fn read(&self) -> impl Iterator<Item = io::Result<(i64, i64, Vec<u8>)>> {
+    pub(super) fn lens(&self) -> impl Iterator<Item = usize> {
+        self.records.iter().map(|record| record.len as usize)
+    }
+
+    /// The key under which etcd stores the record at this position.
+    pub(super) fn key(&self, at: usize) -> [u8; Revision::LEN] {
+        Revision::encode(self.records[at].revision, self.records[at].number.into())
+    }
+
+    /// Appends the record at this position to `out`. The positions must ascend.
+    pub(super) fn read(&mut self, at: usize, out: &mut Vec<u8>) -> io::Result<()> {
+        let offset = self.records[at].offset;
+        let len = self.records[at].len as usize;
         let piece_len = PIECE_BYTES.min(PIECES_BYTES_MAX / self.run_ends.len());
-        let mut pieces: Vec<(u64, Vec<u8>)> = vec![(0, Vec::new()); self.run_ends.len()];
-        let mut read = move |&Spooled { offset, len, .. }: &Spooled| -> io::Result<Vec<u8>> {
-            if len == 0 || len >= piece_len {
-                return read_at(&self.file, offset, len);
-            }
-            let run = self.run_ends.partition_point(|end| *end <= offset);
-            let (start, piece) = &mut pieces[run];
-            if offset + len as u64 > *start + piece.len() as u64 {
-                *piece = read_at(&self.file, offset, piece_len.min((self.run_ends[run] - offset) as usize))?;
-                *start = offset;
-            }
-            Ok(piece[(offset - *start) as usize..][..len].to_vec())
-        };
-        let revisions = self.records.chunk_by(|one, other| one.revision == other.revision);
-        let numbered = revisions.flat_map(|records| records.iter().zip(0..));
-        numbered.map(move |(record, number)| Ok((record.revision, number, read(record)?)))
+        if len == 0 || len >= piece_len {
+            return read_at(&self.file, offset, len).map(|record| out.extend(record));
+        }
+        let run = self.run_ends.partition_point(|end| *end <= offset);
+        let (start, piece) = &mut self.pieces[run];
+        if offset + len as u64 > *start + piece.len() as u64 {
+            *piece = read_at(&self.file, offset, piece_len.min((self.run_ends[run] - offset) as usize))?;
+            *start = offset;
+        }
+        out.extend_from_slice(&piece[(offset - *start) as usize..][..len]);
+        Ok(())
     }
 }
 
@@ -121,9 +142,15 @@ mod tests {
         let mut records = Vec::from_iter((0..1_000).map(record));
         let mut spool = Spool::new(tempfile::tempfile().unwrap());
         records.iter().for_each(|(revision, bytes)| spool.push(*revision, bytes).unwrap());
-        let sorted = spool.finish().unwrap();
+        let mut sorted = spool.finish().unwrap();
         assert_eq!(sorted.run_ends.len(), 3);
         records.sort_by_key(|(revision, _)| *revision);
-        assert!(sorted.read().map(Result::unwrap).map(|(revision, _, bytes)| (revision, bytes)).eq(records));
+        for (at, (revision, bytes)) in records.iter().enumerate() {
+            let earlier = records[..at].iter().filter(|(other, _)| other == revision).count();
+            assert_eq!(sorted.key(at), Revision::encode(*revision, earlier as i64));
+            let mut read = Vec::new();
+            sorted.read(at, &mut read).unwrap();
+            assert!(read == *bytes);
+        }
     }
 }

@@ -70,39 +70,35 @@ impl Writer {
     /// # Errors
     /// Those of the file; `InvalidInput` if a key was changed after `revision`.
     pub fn finish(self, revision: i64) -> io::Result<File> {
-        self.finish_in_place(revision)?.move_to_front()
+        self.into_contents(revision)?.into_file()
     }
 
-    /// Like [`finish`](Self::finish), but leaves the database behind the spool.
-    pub(crate) fn finish_in_place(self, revision: i64) -> io::Result<Contents> {
+    /// Like [`finish`](Self::finish), but returns a stream, for which nothing more is written.
+    pub(crate) fn into_contents(self, revision: i64) -> io::Result<Contents> {
         let Self { spool, leases, is_protected } = self;
         let spool = spool.finish()?;
         if let Some(last) = spool.last_revision().filter(|last| *last > revision) {
             let why = format!("a snapshot at revision {revision} cannot contain a key from revision {last}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         }
-        let start = spool.end();
-        let mut database = TreeWriter::new(&spool.file, start);
-
-        let changes = spool.read().map(|read| read.map(|(main, sub, record)| (Revision::encode(main, sub), record)));
-        database.bucket(KEY_BUCKET, changes)?;
+        let lens = spool.lens().map(|len| Revision::LEN + len);
+        let (mut database, leaves) = TreeWriter::new(KEY_BUCKET, lens, |at| spool.key(at).into())?;
 
         // As bytes, negative ids sort last.
         let leases = leases.range(0..).chain(leases.range(..0));
         let lease = |id: i64, ttl_seconds| (id.to_be_bytes().to_vec(), Lease { id, ttl_seconds }.encode_to_vec());
-        database.bucket(LEASE_BUCKET, leases.map(|(id, ttl_seconds)| Ok(lease(*id, *ttl_seconds))))?;
+        database.bucket(LEASE_BUCKET, leases.map(|(id, ttl_seconds)| lease(*id, *ttl_seconds)))?;
 
         // The compaction makes etcd refuse reads of the history that the file lacks, and resume at `revision` even if the last
         // change was a deletion.
         let compactions = COMPACTION_KEYS.into_iter().filter(|_| revision > FIRST_REVISION);
-        database.bucket(META_BUCKET, compactions.map(|key| Ok((key.to_vec(), Revision::encode(revision, 0)))))?;
+        database.bucket(META_BUCKET, compactions.map(|key| (key.to_vec(), Revision::encode(revision, 0).into())))?;
 
-        database.bucket(AUTH_BUCKET, is_protected.then(|| Ok((AUTH_ENABLED_KEY.to_vec(), vec![1]))))?;
+        database.bucket(AUTH_BUCKET, is_protected.then(|| (AUTH_ENABLED_KEY.to_vec(), vec![1])))?;
 
         for name in OTHER_BUCKETS {
             database.bucket(name, [])?;
         }
-        let len = database.finish()?;
-        Ok(Contents::new(spool.file, start..start + len))
+        Ok(Contents::new(database.finish()?, leaves, spool))
     }
 }
