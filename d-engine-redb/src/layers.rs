@@ -10,6 +10,9 @@ use crate::recent::{Change, Recent, next};
 use crate::tree::{Pair, Tree};
 use crate::unpoisoned;
 
+/// A scan fetches this many changes at first, and twice as many each time. Most scans pass far fewer changes than they return pairs.
+const FIRST_CHANGES: usize = 16;
+
 /// A commit and the writes that follow it. A view keeps them alive.
 pub(crate) struct Layers {
     pub(crate) recent: Arc<RwLock<Recent>>,
@@ -37,8 +40,31 @@ impl View {
         Self { layers, batch }
     }
 
-    /// Returns the uncommitted changes in a range. They are complete up to the `limit`th that is not a deletion.
-    fn changes(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Vec<Change> {
+    /// Returns the uncommitted changes in a range, for a scan of up to `limit` pairs.
+    fn changes(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> impl Iterator<Item = Change> {
+        let mut step = limit.clamp(1, FIRST_CHANGES);
+        let mut last: Option<Bytes> = None;
+        let mut is_exhausted = false;
+        let steps = std::iter::from_fn(move || {
+            let rest = last.as_ref().map_or(range, |last| behind(last, range, direction));
+            if is_exhausted || rest.is_empty() {
+                return None;
+            }
+            let mut changes = self.first_changes(rest, step, direction);
+            let puts = changes.iter().enumerate().filter(|(_, (_, value))| value.is_some());
+            match puts.map(|(at, _)| at).nth(step - 1) {
+                Some(at) => changes.truncate(at + 1),
+                None => is_exhausted = true,
+            }
+            last = changes.last().map(|(key, _)| key.clone());
+            step *= 2;
+            Some(changes)
+        });
+        steps.flatten()
+    }
+
+    /// The changes are complete up to the `limit`th that is not a deletion.
+    fn first_changes(&self, range: KeyRange<'_>, limit: usize, direction: Direction) -> Vec<Change> {
         let mut changes = unpoisoned(self.layers.recent.read()).scan(range, limit, direction, self.batch);
         if let Some(frozen) = &self.layers.frozen {
             let hidden = changes.iter().filter(|(_, value)| value.is_none()).count();
@@ -69,7 +95,7 @@ impl KvView for View {
         if range.is_empty() {
             return Ok(Vec::new());
         }
-        let mut changes = self.changes(range, limit, direction).into_iter().peekable();
+        let mut changes = self.changes(range, limit, direction).peekable();
         let Layers { tree, hidden, recent, .. } = &*self.layers;
         let mut pairs = Some(tree.pairs(range)?.fuse());
         let mut found = Vec::new();
@@ -119,7 +145,15 @@ impl KvView for View {
 /// The part of `range` that a scan reaches after `run`.
 fn beyond<'a>(run: &'a Run, range: KeyRange<'a>, direction: Direction) -> KeyRange<'a> {
     match direction {
-        Direction::Forward => KeyRange { start: Bound::Excluded(&run.last[..]), ..range },
-        Direction::Backward => KeyRange { end: Bound::Excluded(&run.first[..]), ..range },
+        Direction::Forward => behind(&run.last, range, direction),
+        Direction::Backward => behind(&run.first, range, direction),
+    }
+}
+
+/// The part of `range` that a scan reaches after `key`.
+fn behind<'a>(key: &'a [u8], range: KeyRange<'a>, direction: Direction) -> KeyRange<'a> {
+    match direction {
+        Direction::Forward => KeyRange { start: Bound::Excluded(key), ..range },
+        Direction::Backward => KeyRange { end: Bound::Excluded(key), ..range },
     }
 }

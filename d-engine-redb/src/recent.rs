@@ -3,7 +3,7 @@
 //! A redb commit copies every page on the path to each changed key, and cannot reuse the old pages until a durable commit.
 //! Collecting the batches here avoids both costs: every commit is durable, and writes each page once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use d_engine_core::{Bytes, Direction, KeyRange, WriteBatch, WriteOp};
@@ -28,6 +28,8 @@ pub(crate) type Change = (Bytes, Option<Bytes>);
 pub(crate) struct Recent {
     /// The versions of each key, oldest first, with the number of the batch that wrote them.
     versions: BTreeMap<Bytes, Vec<(u64, Option<Bytes>)>>,
+    /// The checksums of those keys. Most keys that are read are absent, and a search of the map costs a dozen cache misses.
+    checksums: HashSet<u32>,
     batches: u64,
     /// The batches up to this one are already in the tree below, because there was no room to commit all of them at once.
     committed: u64,
@@ -49,6 +51,7 @@ impl Recent {
                 WriteOp::Delete(key) => (key, None),
             };
             self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len) + OVERHEAD_BYTES;
+            self.checksums.insert(crc32fast::hash(&key));
             self.versions.entry(key).or_insert_with(|| Vec::with_capacity(1)).push((self.batches, value));
         }
     }
@@ -124,6 +127,7 @@ impl Recent {
 
     /// Returns the change to `key` as of a batch, if there is one.
     pub(crate) fn get(&self, key: &[u8], batch: u64) -> Option<Option<Bytes>> {
+        self.checksums.get(&crc32fast::hash(key))?;
         as_of(self.versions.get(key)?, batch)
     }
 

@@ -54,6 +54,39 @@ fn views_match_a_model_before_during_and_after_commits() {
 }
 
 #[test]
+fn a_scan_merges_more_changes_than_it_fetches_at_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let commits = open(&dir, 1 << 20);
+    let mut rng = fastrand::Rng::with_seed(1);
+    let mut model = BTreeMap::<Bytes, Bytes>::new();
+    for layer in ["committed", "frozen", "recent"] {
+        let mut batch = WriteBatch::new();
+        for _ in 0..400 {
+            let key = Bytes::from(rng.u16(..600).to_string());
+            if rng.bool() {
+                batch.put(key.clone(), layer);
+                model.insert(key, layer.into());
+            } else {
+                model.remove(&key);
+                batch.delete(key);
+            }
+        }
+        commits.write(batch).unwrap();
+        match layer {
+            "committed" => commits.flush().unwrap(),
+            "frozen" => assert!(commits.writer().unwrap().freeze().unwrap()),
+            _ => {}
+        }
+    }
+    let view = View::of(commits.current());
+    for limit in 0..=model.len() + 1 {
+        let scan = |direction| view.scan(KeyRange::ALL, limit, direction).unwrap().into_iter();
+        assert!(scan(Direction::Forward).eq(model.clone().into_iter().take(limit)), "limit {limit}");
+        assert!(scan(Direction::Backward).eq(model.clone().into_iter().rev().take(limit)), "limit {limit}");
+    }
+}
+
+#[test]
 fn a_flush_commits_every_earlier_write_while_buffers_stay_bounded() {
     let dir = tempfile::tempdir().unwrap();
     let commits = open(&dir, 3000);
