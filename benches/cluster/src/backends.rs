@@ -56,7 +56,7 @@ pub(crate) struct Backends {
     #[arg(long, value_enum, value_delimiter = ',')]
     systems: Vec<Kind>,
     /// Measures only these parts
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Part::value_variants().to_vec())]
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "requests,native,cold,replace")]
     only: Vec<Part>,
     /// Rounds; every second one runs the systems in reverse order
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..))]
@@ -89,6 +89,8 @@ struct Sizes {
 enum Part {
     /// The etcd API: CPU time per request, latency during a compaction and a snapshot, memory and disk use
     Requests,
+    /// Only the loading and the puts of `requests`
+    Puts,
     /// The native client, without history: puts, gets and pages
     Native,
     /// The etcd API: gets and puts while the store is not in the page cache
@@ -105,7 +107,8 @@ impl Backends {
         let mut systems = self.systems()?;
         if !self.only.iter().any(|part| systems.iter().any(|system| part.applies_to(system))) {
             return Err(
-                "etcd has only the part requests, and cold needs a store on disk; change --systems or --only".into()
+                "etcd has only the parts requests and puts, and cold needs a store on disk; change --systems or --only"
+                    .into(),
             );
         }
         let mut results = Results::new(systems.iter().map(System::name).collect());
@@ -204,7 +207,7 @@ impl Sizes {
 impl Part {
     fn applies_to(self, system: &System) -> bool {
         match self {
-            Self::Requests => true,
+            Self::Requests | Self::Puts => true,
             Self::Native => system.kind != Kind::Etcd,
             // The page cache does not give up the pages of etcd's mapped file.
             Self::Cold => matches!(system.kind, Kind::Rocksdb | Kind::Redb | Kind::Sled),
@@ -223,6 +226,11 @@ impl Part {
         match self {
             Self::Requests => {
                 requests::measure(system.servers(dir, sizes.cache_mib).await?, system.kind, data, sizes, column).await
+            }
+            Self::Puts => {
+                let mut servers = system.servers(dir, sizes.cache_mib).await?;
+                requests::puts(&servers, system.kind, data, sizes, column).await?;
+                Ok(servers.nodes.check()?)
             }
             Self::Native => native::measure(system.processes(dir, sizes.cache_mib).await?, data, sizes, column).await,
             Self::Cold => cold::measure(system.servers(dir, sizes.cache_mib).await?, data, column).await,

@@ -34,13 +34,8 @@ pub(super) async fn measure(
     sizes: &Sizes,
     column: &mut Column<'_>,
 ) -> Result<()> {
-    let started = Instant::now();
-    EtcdClient::connect(&servers).await?.fill(0..data.keys, VALUE_BYTES).await?;
-    column.add("loading in key order, keys/s", data.keys as f64 / started.elapsed().as_secs_f64());
     // The puts come first, because a store is at its smallest and quickest directly after loading.
-    let (puts, retained) = steady_puts::measure(&servers, kind, data, sizes.puts(data), column).await?;
-    puts.record("put", column);
-    footprint(&servers.nodes, "after the puts", column)?;
+    let retained = puts(&servers, kind, data, sizes, column).await?;
     gets(&servers, data, &retained, sizes, column).await?;
     pages(&servers, data, sizes, column).await?;
     lone_puts(&servers, data, column).await?;
@@ -48,6 +43,23 @@ pub(super) async fn measure(
     watches(&servers, &retained, sizes, column).await?;
     background_work(&servers, data, sizes, column).await?;
     Ok(servers.nodes.check()?)
+}
+
+/// Loads the store, and then overwrites random keys.
+pub(super) async fn puts(
+    servers: &Servers,
+    kind: Kind,
+    data: Data,
+    sizes: &Sizes,
+    column: &mut Column<'_>,
+) -> Result<Retained> {
+    let started = Instant::now();
+    EtcdClient::connect(servers).await?.fill(0..data.keys, VALUE_BYTES).await?;
+    column.add("loading in key order, keys/s", data.keys as f64 / started.elapsed().as_secs_f64());
+    let (puts, retained) = steady_puts::measure(servers, kind, data, sizes.puts(data), column).await?;
+    puts.record("put", column);
+    footprint(&servers.nodes, "after the puts", column)?;
+    Ok(retained)
 }
 
 async fn gets(
