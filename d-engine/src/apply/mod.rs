@@ -53,6 +53,11 @@ use snapshots::Snapshots;
 use ticks::Ticks;
 use waiters::{Decided, PendingReads, PendingWrites, not_leader};
 
+/// How long a follower collects entries before applying them. One chunk is cheaper than single entries, and needs one wake-up.
+const GATHER: Duration = Duration::from_millis(2);
+/// The same for a database of its own, whose transaction writes each changed page whole, however many commands have changed it.
+const GATHER_FOR_DATABASE: Duration = Duration::from_millis(50);
+
 /// How long and how deeply the apply thread sleeps.
 pub(crate) struct Pause {
     pub(crate) at_most: Duration,
@@ -94,6 +99,7 @@ pub(crate) struct Applier {
     may_apply_elsewhere: bool,
     /// A state machine that may wait for a disk gains from that, because each call costs it a transaction.
     merges_commits: bool,
+    gather: Duration,
     pace: Pace,
     unfinished: Option<Unfinished>,
     jobs: Vec<ApplyJob>,
@@ -129,6 +135,7 @@ impl Applier {
         Self {
             may_apply_elsewhere: has_others && machine.never_waits(),
             merges_commits: machine.may_wait_for_disk(),
+            gather: if machine.has_own_database() { GATHER_FOR_DATABASE } else { GATHER },
             machine,
             log,
             runtime,
@@ -169,9 +176,11 @@ impl Applier {
         Pause { at_most: due.map_or(tick, |due| due.min(tick)), sleep }
     }
 
-    /// Whether the next entries may wait a little for more, because no caller waits for them.
-    pub(crate) fn may_gather(&self) -> bool {
-        self.failed.is_none() && !self.clock.leads() && self.reads.is_empty() && self.writes.is_empty()
+    /// How long the next entries may wait for more. `None` if a caller waits for them.
+    pub(crate) fn gather_for(&self) -> Option<Duration> {
+        let is_unattended =
+            self.failed.is_none() && !self.clock.leads() && self.reads.is_empty() && self.writes.is_empty();
+        is_unattended.then_some(self.gather)
     }
 
     /// Runs all queued jobs and any timed work that is due. This can block for a long time.

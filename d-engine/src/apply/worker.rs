@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
-use std::time::Duration;
 
 use d_engine_raft::Input;
 
@@ -16,8 +15,6 @@ use crate::event_loop::{Apply, EventLoop};
 use crate::util::combiner::Combiner;
 use crate::util::threads::catch;
 
-/// How long a follower collects entries before applying them. One chunk is cheaper than single entries, and needs one wake-up.
-const GATHER: Duration = Duration::from_millis(2);
 /// The maximum number of turns that a committing thread takes before it hands over to the apply thread.
 const TURNS_MAX: usize = 2;
 
@@ -41,9 +38,9 @@ impl ApplyWorker {
         loop {
             let Some(Pause { at_most, sleep }) = self.applier.wait().as_ref().map(Applier::pause) else { return };
             self.queue.wait(at_most, sleep);
-            let may_gather = self.applier.wait().as_ref().is_some_and(Applier::may_gather);
-            if may_gather && self.queue.look(is_worth_gathering) {
-                self.queue.rest(GATHER);
+            let gather_for = self.applier.wait().as_ref().and_then(Applier::gather_for);
+            if let Some(time) = gather_for.filter(|_| self.queue.look(is_worth_gathering)) {
+                self.queue.rest(time);
             }
             let mut applier = self.applier.wait();
             self.turn(&mut applier, events, |applier| applier.perform_all(&self.queue, events));
