@@ -4,12 +4,13 @@
 
 use std::path::Path;
 
-use d_engine_core::{HardState, Identity, Membership};
+use d_engine_core::Membership;
 use d_engine_raft::{NodeId, Status};
 use futures_util::future::join_all;
 
-use super::recover::boot;
+use super::recover::begin_incarnation;
 use crate::backend::Storage;
+use crate::damage::unless_panic;
 use crate::data_dir::location::{Copied, trust_copy};
 use crate::error::StartupStep;
 use crate::standing::survey::Others;
@@ -30,10 +31,10 @@ pub(super) fn separate_if_empty(dir: &Path, storage: &Storage) -> Result<(), Sta
     if storage.log.last_index() > 0 || Copied::find(dir).map_err(failed())?.is_none() {
         return Ok(());
     }
-    let stored = storage.meta.load_hard_state().map_err(StartupStep::ReadingHardState.failed())?;
+    let stored =
+        unless_panic(dir, || storage.meta.load_hard_state()).map_err(StartupStep::ReadingHardState.failed())?;
     let Some(identity) = stored.and_then(|state| state.identity).filter(|it| !it.formed) else { return Ok(()) };
-    let state = HardState::new(0, None, Some(Identity::unformed(identity.node, boot()?.incarnation)));
-    storage.meta.save_hard_state(&state).and_then(|()| storage.meta.flush()).map_err(failed())?;
+    begin_incarnation(&*storage.meta, identity.node)?;
     trust_copy(dir).map_err(failed())
 }
 

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use d_engine_api::PartNames;
-use d_engine_core::{Error, HardState, LogStore, LogSummary, MetaStore};
-use d_engine_raft::{Boot, Driver, Input, Restored, Resume, StartError};
+use d_engine_core::{Error, HardState, Identity, LogStore, LogSummary, MetaStore};
+use d_engine_raft::{Boot, Driver, Input, NodeId, Restored, Resume, StartError};
 use d_engine_types::command::unix_time_ms;
 use tokio::runtime::Handle;
 
@@ -363,6 +363,12 @@ fn label(restored: &Restored) -> Label {
     let in_snapshot = || restored.snapshot.clone().map(|(at, membership)| (at.index, membership));
     let configuration = in_log.or_else(in_snapshot).map(|(index, membership)| Configuration { index, membership });
     Label { at, configuration: configuration.map(Arc::new) }
+}
+
+/// Records a new identity for a directory that has never voted or stored an entry. Blocks.
+pub(super) fn begin_incarnation(meta: &dyn MetaStore, node: NodeId) -> Result<(), StartupError> {
+    let state = HardState::new(0, None, Some(Identity::unformed(node, boot()?.incarnation)));
+    meta.save_hard_state(&state).and_then(|()| meta.flush()).map_err(StartupError::storage("recording the node id"))
 }
 
 /// Random numbers of this start, from the operating system.

@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_api::NodeStatus;
-use d_engine_core::{HardState, Identity};
 use d_engine_raft::NodeId;
 
 use super::admit::{self, read_marker};
-use super::recover::boot;
+use super::recover::begin_incarnation;
 use super::{Environment, Setup};
 use crate::config::IdOrigin;
 use crate::damage::unless_panic;
@@ -97,10 +96,8 @@ pub(super) async fn resolve(setup: &Setup) -> Result<NodeConfig, StartupError> {
     resolved.cluster.join = join;
     if config.has_seeds() && stored.is_some_and(|stored| stored.node != id) {
         // The directory has never voted or stored an entry, so it may become a new one under another ID.
-        let state = HardState::new(0, None, Some(Identity::unformed(id, boot()?.incarnation)));
-        let (meta, doing) = (Arc::clone(&storage.meta), "recording the node id");
-        let save = move || meta.save_hard_state(&state).and_then(|()| meta.flush());
-        blocking(doing, move || save().map_err(StartupError::storage(doing))).await?;
+        let meta = Arc::clone(&storage.meta);
+        blocking("recording the node id", move || begin_incarnation(&*meta, id)).await?;
     }
     Ok(resolved)
 }

@@ -16,6 +16,9 @@ const LAST_RENEWAL_MAX: Duration = Duration::from_secs(2);
 pub(super) async fn renew(rounds: Rounds, mut is_in_doubt: bool) {
     while let Some(node) = rounds.after(if is_in_doubt { INTERVAL_IN_DOUBT } else { INTERVAL }).await {
         is_in_doubt = node.view.status().doubt.is_some();
+        if is_in_doubt {
+            continue;
+        }
         let renewal = renew_once(&node);
         drop(node);
         renewal.await;
