@@ -196,19 +196,21 @@ fn a_node_for_other_machines_founds_a_cluster_only_after_init_in_its_directory()
     let data = root.path().join("data");
     let address = free_address();
     let flags = ["serve", "--data", text(&data), "--listen", &address, "--advertise", "node.invalid:9081"];
-    let put = || run(&["put", "k", "v", "--endpoints", &address, "--timeout", "1"]).code;
+    let ask = |request: &[&str]| run(&[request, &["--endpoints", &address, "--timeout", "1"]].concat()).code;
     let checked = run(&[&flags[..], &["--check"]].concat());
     assert!(format!("{checked:?}").contains("d-engine init"), "{checked:?}");
 
     let first = Program::start(d_engine(&flags));
     first.wait_for_line("d-engine init --data");
-    assert_eq!(put(), 1);
+    // A new cluster would report a missing key, with code 3. A write could end with an unknown outcome, because each attempt to start
+    // reopens the port.
+    assert_eq!(ask(&["get", "k"]), 1);
     run(&["init", "--data", text(&data)]).ok();
-    eventually("it serves", || put() == 0);
+    eventually("it serves", || ask(&["put", "k", "v"]) == 0);
     first.kill();
 
     fs::rename(&data, root.path().join("unmounted")).unwrap();
     let second = Program::start(d_engine(&flags));
     second.wait_for_line("mount its volume");
-    assert_eq!(put(), 1);
+    assert_eq!(ask(&["get", "k"]), 1);
 }
