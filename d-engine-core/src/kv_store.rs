@@ -19,6 +19,16 @@ pub enum Direction {
     Backward,
 }
 
+impl Direction {
+    /// Returns the part of `range` that a scan visits after `key`, which must be in that range.
+    pub fn range_after<'a>(self, range: KeyRange<'a>, key: &'a [u8]) -> KeyRange<'a> {
+        match self {
+            Self::Forward => KeyRange { start: Bound::Excluded(key), ..range },
+            Self::Backward => KeyRange { end: Bound::Excluded(key), ..range },
+        }
+    }
+}
+
 /// One operation in a [`WriteBatch`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WriteOp {

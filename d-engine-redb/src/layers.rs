@@ -1,6 +1,5 @@
 //! Reads through the layers of a store: the recent writes, those that are being committed, and the latest commit.
 
-use std::ops::Bound;
 use std::sync::{Arc, RwLock};
 
 use d_engine_core::{Bytes, Direction, KeyRange, KvView, Result};
@@ -46,7 +45,7 @@ impl View {
         let mut last: Option<Bytes> = None;
         let mut is_exhausted = false;
         let steps = std::iter::from_fn(move || {
-            let rest = last.as_ref().map_or(range, |last| behind(last, range, direction));
+            let rest = last.as_ref().map_or(range, |last| direction.range_after(range, last));
             if is_exhausted || rest.is_empty() {
                 return None;
             }
@@ -145,15 +144,7 @@ impl KvView for View {
 /// The part of `range` that a scan reaches after `run`.
 fn beyond<'a>(run: &'a Run, range: KeyRange<'a>, direction: Direction) -> KeyRange<'a> {
     match direction {
-        Direction::Forward => behind(&run.last, range, direction),
-        Direction::Backward => behind(&run.first, range, direction),
-    }
-}
-
-/// The part of `range` that a scan reaches after `key`.
-fn behind<'a>(key: &'a [u8], range: KeyRange<'a>, direction: Direction) -> KeyRange<'a> {
-    match direction {
-        Direction::Forward => KeyRange { start: Bound::Excluded(key), ..range },
-        Direction::Backward => KeyRange { end: Bound::Excluded(key), ..range },
+        Direction::Forward => direction.range_after(range, &run.last),
+        Direction::Backward => direction.range_after(range, &run.first),
     }
 }

@@ -34,8 +34,6 @@
 //! The in-memory stores recognize the history by these keys, and keep it in an undo log. That requires a batch to write or delete a
 //! revision's `0x02` keys in the order of its list, directly followed by its `0x04` key. Any other order is correct, but slower.
 
-use std::ops::Bound;
-
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use d_engine_core::{Direction, Error, KeyRange, KvView, LogId, Reader, Result};
 use d_engine_types::command::{KeySpan, KvRange};
@@ -582,13 +580,8 @@ impl StoreRange {
 
     /// What is left of the range behind `last`, a key of the store, in the order of `direction`.
     pub(crate) fn behind<'a>(&'a self, last: Option<&'a Bytes>, direction: Direction) -> KeyRange<'a> {
-        let mut range = KeyRange::new(&self.start, &self.end);
-        match (last, direction) {
-            (None, _) => {}
-            (Some(last), Direction::Forward) => range.start = Bound::Excluded(last),
-            (Some(last), Direction::Backward) => range.end = Bound::Excluded(last),
-        }
-        range
+        let range = KeyRange::new(&self.start, &self.end);
+        last.map_or(range, |last| direction.range_after(range, last))
     }
 }
 

@@ -93,11 +93,7 @@ impl PageBudget {
 
 /// The part of `range` that a scan visits after `last`. Without a key, it is the whole range.
 pub(crate) fn range_after<'a>(range: KeyRange<'a>, last: Option<&'a Bytes>, direction: Direction) -> KeyRange<'a> {
-    match (last, direction) {
-        (None, _) => range,
-        (Some(last), Direction::Forward) => KeyRange { start: Bound::Excluded(last), ..range },
-        (Some(last), Direction::Backward) => KeyRange { end: Bound::Excluded(last), ..range },
-    }
+    last.map_or(range, |last| direction.range_after(range, last))
 }
 
 /// The part of `range` that a scan visits up to and including `last`. Without a key, it is the whole range.
