@@ -42,7 +42,7 @@ impl Format {
     pub(crate) fn print_rows(self, heading: &[&str], rows: &[Vec<String>], json: impl FnOnce() -> Value) {
         match self {
             Self::Table => print_table(heading, rows),
-            Self::Plain => rows.iter().for_each(|row| print(row.join("\t"))),
+            Self::Plain => print_bytes(String::from_iter(rows.iter().map(|row| row.join("\t") + "\n")).as_bytes()),
             Self::Json => print(json()),
         }
     }
@@ -65,7 +65,7 @@ pub(crate) fn print_error(line: impl Display) {
 
 /// Prints rows under a heading.
 pub(crate) fn print_table(heading: &[&str], rows: &[Vec<String>]) {
-    table(heading, rows).iter().for_each(print);
+    print(table(heading, rows).join("\n"));
 }
 
 /// A progress bar on standard error, if that is a terminal.

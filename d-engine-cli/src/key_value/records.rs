@@ -51,12 +51,16 @@ pub(super) fn print_keys(keys: &[Bytes]) {
 
 fn print_lines<'a>(lines: impl Iterator<Item = (&'a Bytes, Option<&'a Bytes>)>) {
     let mut is_ambiguous = false;
+    let mut text = Vec::new();
     for (key, value) in lines {
         let separator = if value.is_some() { &b"\t"[..] } else { b"" };
         let value = value.map_or(&b""[..], |value| value);
         is_ambiguous |= key.iter().chain(value).any(|byte| matches!(byte, b'\t' | b'\n'));
-        print_bytes(&[&key[..], separator, value, b"\n"].concat());
+        for part in [key, separator, value, b"\n"] {
+            text.extend_from_slice(part);
+        }
     }
+    print_bytes(&text);
     if is_ambiguous {
         print_error("some keys or values contain tabs or line breaks; use -o json for unambiguous output");
     }
