@@ -47,7 +47,7 @@ enum Comparison {
         #[arg(long, value_name = "MEMBER", conflicts_with = "value_bytes")]
         sqlite: Option<sqlite::Place>,
         #[command(flatten)]
-        calls: sqlite::Calls,
+        calls: sqlite::Selection,
         /// With `--sqlite`, compares `call` and callers' keys with writes that have no ID, instead of hiqlite
         #[arg(long, requires = "sqlite")]
         ids: bool,

@@ -39,7 +39,7 @@ pub const WITH_AND_WITHOUT_CRATE: &[&str] = &["sqlite-statements", "sqlite-typed
 
 /// What a comparison measures.
 #[derive(Debug, clap::Args)]
-pub struct Calls {
+pub struct Selection {
     /// The kinds of calls with `--sqlite`
     #[arg(long, value_delimiter = ',', default_value = "put,get", requires = "sqlite")]
     works: Vec<Work>,
@@ -49,7 +49,14 @@ pub struct Calls {
 }
 
 /// Prints a table for each workload. A system's name has the form `SYSTEM/PLACE/WORKLOAD`.
-pub fn measure(dir: &Path, data: Data, place: Place, systems: &[&str], calls: &Calls, rounds: &Rounds) -> Result<()> {
+pub fn measure(
+    dir: &Path,
+    data: Data,
+    place: Place,
+    systems: &[&str],
+    calls: &Selection,
+    rounds: &Rounds,
+) -> Result<()> {
     let works: Vec<_> = calls.works.iter().map(|work| (*work, rounds.clients.clone())).collect();
     for workload in calls.workloads.iter().map(name) {
         println!("\nworkload: {workload}");

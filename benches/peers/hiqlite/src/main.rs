@@ -66,10 +66,8 @@ impl Member for Hiqlite {
     async fn state(&self) -> State {
         let Ok(metrics) = self.0.metrics_db().await else { return State::default() };
         let voters = metrics.membership_config.membership().voter_ids().count();
-        State {
-            is_leader: metrics.current_leader == Some(metrics.id),
-            is_settled: metrics.current_leader.is_some() && voters == 3,
-        }
+        let leader = metrics.current_leader.filter(|_| voters == 3);
+        State { is_leader: leader == Some(metrics.id), leader }
     }
 }
 

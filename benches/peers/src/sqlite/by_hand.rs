@@ -38,7 +38,7 @@ impl OnDiskState for Inventory {
     type Command<'a> = Command;
 
     fn create(dir: &Path, options: &()) -> Result<Self> {
-        let schema = format!("PRAGMA auto_vacuum = INCREMENTAL; {}", items::SCHEMA);
+        let schema = format!("PRAGMA auto_vacuum = INCREMENTAL; {}", super::workload::ITEMS);
         Connection::open(dir.join(FILE)).and_then(|new| new.execute_batch(&schema)).map_err(translate)?;
         Self::open(dir, options)
     }

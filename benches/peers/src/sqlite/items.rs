@@ -3,9 +3,7 @@
 use d_engine_sqlite::rusqlite::{Connection, OptionalExtension as _, Params, Result};
 use serde::{Deserialize, Serialize};
 
-use super::workload::{self, Call};
-
-pub const SCHEMA: &str = workload::SCHEMA[0];
+use super::workload::Call;
 
 /// Adds to the stock of an item, which need not exist.
 #[derive(Serialize, Deserialize)]

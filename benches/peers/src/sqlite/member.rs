@@ -37,8 +37,8 @@ pub trait Member: Send + Sync + 'static {
 #[derive(Debug, Default)]
 pub struct State {
     pub is_leader: bool,
-    /// Whether it knows a leader, and all three members vote.
-    pub is_settled: bool,
+    /// The leader, if there is one and all three members vote.
+    pub leader: Option<u64>,
 }
 
 /// The arguments of a member's process after its mode: `ID DIR PORT...`, with two ports for each member.
@@ -80,8 +80,8 @@ async fn respond<M: Member>(member: &Arc<M>, request: &Value) -> Result<Value> {
     let workload = || serde_json::from_value::<Workload>(request["workload"].clone());
     match request["do"].as_str() {
         Some("state") => {
-            let State { is_leader, is_settled } = member.state().await;
-            Ok(json!({ "leads": u64::from(is_leader), "settled": u64::from(is_settled) }))
+            let State { is_leader, leader } = member.state().await;
+            Ok(json!({ "leads": u64::from(is_leader), "leader": leader }))
         }
         Some("probe") => {
             member.prepare().await?;

@@ -92,9 +92,10 @@ impl Measure for Members {
     }
 
     async fn probe(&mut self) -> Result<u64> {
-        let is_settled = self.states("settled")?.iter().all(|settled| *settled == Some(1));
+        let named = self.states("leader")?;
+        let agree = named.iter().all(|leader| leader.is_some() && *leader == named[0]);
         let leader = self.states("leads")?.iter().position(|leads| *leads == Some(1));
-        let leader = leader.filter(|_| is_settled).ok_or("the members are not three voters with a leader")?;
+        let leader = leader.filter(|_| agree).ok_or("the members are not three voters that agree on a leader")?;
         self.caller.set(match self.place {
             Place::Leader => leader,
             Place::Follower => (leader + 1) % 3,

@@ -99,7 +99,7 @@ impl From<&Node> for State {
     fn from(node: &Node) -> Self {
         let status = node.status();
         let voters = status.members.iter().filter(|member| !member.is_learner()).count();
-        Self { is_leader: node.is_leader(), is_settled: status.leader.is_some() && voters == 3 }
+        Self { is_leader: node.is_leader(), leader: status.leader.filter(|_| voters == 3) }
     }
 }
 

@@ -2,9 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The table of the workload `items`.
+pub const ITEMS: &str =
+    "CREATE TABLE IF NOT EXISTS items (sku TEXT PRIMARY KEY, quantity INTEGER NOT NULL) WITHOUT ROWID";
 /// The tables of all workloads.
 pub const SCHEMA: [&str; 8] = [
-    "CREATE TABLE IF NOT EXISTS items (sku TEXT PRIMARY KEY, quantity INTEGER NOT NULL) WITHOUT ROWID",
+    ITEMS,
     "CREATE TABLE IF NOT EXISTS orders (id INTEGER PRIMARY KEY, customer INTEGER, total INTEGER, code TEXT, note TEXT)",
     "CREATE INDEX IF NOT EXISTS by_customer ON orders (customer)",
     "CREATE INDEX IF NOT EXISTS by_total ON orders (total)",
