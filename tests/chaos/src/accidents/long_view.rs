@@ -1,5 +1,6 @@
 //! A slow consistency check during writes. It enlarges redb's file, which the node then replaces with a smaller copy.
 
+use std::fs::Metadata;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
@@ -26,12 +27,16 @@ pub(super) fn grow_file(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
     }
     site.attempt("a start", |site| nodes.iter().all(|node| site.is_ready(*node)))?;
     site.pass(AFTER_START)?;
+    let inodes = Vec::from_iter(nodes.iter().map(|node| file(site, *node).map(|file| file.ino())));
     site.call(async |client| Ok(tokio::time::timeout(CHECK_START, client.verify()).await));
     site.attempt("the growth of the file", |site| {
         // One request, so that even a busy machine writes enough before the check ends.
         site.call(async |client| client.txn((0..BALLAST_KEYS).map(ballast).fold(Txn::new(), Txn::then)).await);
-        nodes.iter().all(|node| site.make_snapshot(*node))
-            && nodes.iter().all(|node| file_bytes(site, *node).is_none_or(|bytes| bytes > GROWN_BYTES))
+        // If the check ends first, the node may copy a file that is still a little smaller.
+        let has_grown = |(node, inode): (&Id, &Option<u64>)| {
+            file(site, *node).is_none_or(|file| bytes(&file) > GROWN_BYTES || Some(file.ino()) != *inode)
+        };
+        nodes.iter().all(|node| site.make_snapshot(*node)) && nodes.iter().zip(&inodes).all(has_grown)
     })
     .map(drop)
 }
@@ -39,13 +44,16 @@ pub(super) fn grow_file(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
 /// Waits for the copy, and restarts the nodes on it.
 pub(super) fn restart_on_copy(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
     site.attempt("a copy of the file", |site| {
-        nodes.iter().all(|node| file_bytes(site, *node).is_none_or(|bytes| bytes < GROWN_BYTES / 2))
+        nodes.iter().all(|node| file(site, *node).is_none_or(|file| bytes(&file) < GROWN_BYTES / 2))
     })?;
     nodes.iter().try_for_each(|node| site.machine(*node).reconfigure(&[]))
 }
 
-/// The disk space of redb's file, or `None` on another engine.
-fn file_bytes(site: &Site, node: Id) -> Option<u64> {
-    let file = site.machines[&node].data().join("kv/store").metadata().ok()?;
-    file.is_file().then(|| file.blocks() * 512)
+/// redb's file, or `None` on another engine.
+fn file(site: &Site, node: Id) -> Option<Metadata> {
+    site.machines[&node].data().join("kv/store").metadata().ok().filter(Metadata::is_file)
+}
+
+fn bytes(file: &Metadata) -> u64 {
+    file.blocks() * 512
 }
