@@ -107,7 +107,10 @@ pub(super) fn aftermath(
     without_repair: Option<Outcome>,
 ) -> io::Result<Outcome> {
     let may_need_operator = limits.allow(Allowance::Operator);
-    let without_repair = without_repair.filter(|_| !(limits.allow(Allowance::MoveToClone) && has_moved_to_clone(site)));
+    // A race can give the two runs different accidents.
+    let is_raced = limits.allow(Allowance::MoveToClone) && has_moved_to_clone(site)
+        || limits.allow(Allowance::LastWrite) && site.is_last_batch_old;
+    let without_repair = without_repair.filter(|_| !is_raced);
     let enough = without_repair.unwrap_or(Outcome::Down);
     let (started, mut state, mut diagnosis) = (Instant::now(), (Outcome::Down, String::new()), Ok(()));
     site.within(site.rig.guard.max(SETTLE), |site| {

@@ -290,7 +290,8 @@ pub(super) fn write_last_batch(site: &mut Site) -> io::Result<(String, bool)> {
         let started = Instant::now();
         let is_written = site.call(async |client| client.txn(clients::write_of(&key)).await).is_some();
         // On a slow machine, this becomes damage to a batch that is known to be complete.
-        is_written && (started.elapsed() < UNCONFIRMED_FOR || attempts >= 20)
+        site.is_last_batch_old = started.elapsed() >= UNCONFIRMED_FOR;
+        is_written && (!site.is_last_batch_old || attempts >= 20)
     })?;
     Ok((key, is_written))
 }

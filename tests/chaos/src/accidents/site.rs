@@ -42,6 +42,8 @@ pub(super) struct Site<'a> {
     pub(super) clients: Option<Clients>,
     /// What an accident could not do. Next to another accident, that is to be expected.
     pub(super) omissions: Vec<String>,
+    /// The logs may have recorded the last batch as fsynced before the accident, so that they cannot discard it.
+    pub(super) is_last_batch_old: bool,
     /// An admin's client of all nodes.
     client: Client,
     network: Network,
@@ -95,6 +97,7 @@ impl<'a> Site<'a> {
             ledger: Arc::new(ledger),
             clients: None,
             omissions: Vec::new(),
+            is_last_batch_old: false,
             network: Network::new(),
             cut_off: Vec::new(),
             port: ports[0],
