@@ -23,6 +23,8 @@ pub(crate) enum Benchmark {
     Conditions(Options),
     /// Every backend and etcd under the same work: CPU time, latency, memory and disk
     Backends(Options),
+    /// Transactions, leases, locks, watches and access control, compared with etcd
+    Features(Options),
     /// The outage of a move from etcd by snapshot and restore
     Migration(Options),
     /// How cost grows: every request at 100,000 and 1 million keys, and latency during bulk work
@@ -66,6 +68,7 @@ pub(crate) fn bench(benchmark: &Benchmark) -> Result<(), Failed> {
         Benchmark::Grpc(options) => measure(&Program::Cluster("grpc"), options),
         Benchmark::Conditions(options) => measure(&Program::Cluster("conditions"), options),
         Benchmark::Backends(options) => measure(&Program::Cluster("backends"), options),
+        Benchmark::Features(options) => measure(&Program::Cluster("features"), options),
         Benchmark::Migration(options) => measure(&Program::Script("migration.sh"), options),
         Benchmark::Growth(options) => measure(&Program::Cluster("growth"), options),
         Benchmark::Large(options) => measure(&Program::Cluster("large"), options),

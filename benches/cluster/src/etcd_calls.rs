@@ -14,7 +14,7 @@ use three_nodes::Result;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-const VALUE: &[u8] = &[b'v'; 256];
+pub(crate) const VALUE: &[u8] = &[b'v'; 256];
 /// The clients share this many connections.
 pub(crate) const CONNECTIONS: usize = 10;
 
@@ -58,8 +58,13 @@ async fn call(channel: Channel, work: Work, number: u64) -> std::result::Result<
     }
 }
 
-/// Replaces the value of an existing key in a transaction, as Kubernetes does.
 pub(crate) async fn update(channel: Channel, key: Bytes, value: Bytes) -> std::result::Result<(), Status> {
+    let response = KvClient::new(channel).txn(update_request(key, value)).await?;
+    if response.get_ref().succeeded { Ok(()) } else { Err(Status::data_loss("a key that was written is missing")) }
+}
+
+/// Replaces the value of an existing key in a transaction, as Kubernetes does.
+pub(crate) fn update_request(key: Bytes, value: Bytes) -> TxnRequest {
     let exists = Compare {
         result: CompareResult::Greater.into(),
         target: CompareTarget::Mod.into(),
@@ -70,6 +75,5 @@ pub(crate) async fn update(channel: Channel, key: Bytes, value: Bytes) -> std::r
     let put = Request::RequestPut(PutRequest { key: key.clone(), value, ..PutRequest::default() });
     let get = Request::RequestRange(RangeRequest { key, ..RangeRequest::default() });
     let [success, failure] = [put, get].map(|request| vec![RequestOp { request: Some(request) }]);
-    let response = KvClient::new(channel).txn(TxnRequest { compare: vec![exists], success, failure }).await?;
-    if response.get_ref().succeeded { Ok(()) } else { Err(Status::data_loss("a key that was written is missing")) }
+    TxnRequest { compare: vec![exists], success, failure }
 }

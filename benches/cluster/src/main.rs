@@ -10,6 +10,7 @@ mod alternate;
 mod backends;
 mod conditions;
 mod etcd_calls;
+mod features;
 mod growth;
 mod large;
 mod own_state;
@@ -49,6 +50,8 @@ enum Benchmark {
     Conditions(conditions::Comparison),
     /// Every backend and etcd under the same work: CPU time, latency, memory and disk
     Backends(backends::Backends),
+    /// Transactions, leases, locks, watches and access control, compared with etcd
+    Features(features::Features),
     /// How cost grows: every request at 100,000 and 1 million keys, and latency during bulk work
     Growth(growth::Growth),
     /// One node with more data than memory, on each backend: loading, throughput and recovery
@@ -127,6 +130,7 @@ async fn run(benchmark: Benchmark) -> Result<()> {
         Benchmark::Grpc(load) => load.measure(Api::Grpc).await?,
         Benchmark::Conditions(comparison) => comparison.measure().await?,
         Benchmark::Backends(backends) => backends.measure().await?,
+        Benchmark::Features(features) => features.measure().await?,
         Benchmark::Growth(growth) => growth.measure().await?,
         Benchmark::Large(large) => large.measure().await?,
         Benchmark::OwnState(own_state) => own_state.measure().await?,
