@@ -61,7 +61,7 @@ impl Features {
                 let load = Load { clients, rate: None, round, rounds: self.rounds as usize };
                 let ([ours, etcd], ratio) = alternate(&load, async |side, _| {
                     let caller = callers[side].clone();
-                    Ok(load.round(move |random| caller.clone().call(work, random)).await?)
+                    load.round(move |random| caller.clone().call(work, random)).await
                 })
                 .await?;
                 println!("| {} | {clients} | {} | {} | {ratio:.2} |", name(&work), cell(&ours), cell(&etcd));
