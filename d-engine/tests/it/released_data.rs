@@ -1,13 +1,14 @@
 //! Data directories written by released versions open with the same state that those versions had.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use d_engine::access::{AccessRights, KeySpan};
 use d_engine::archive::{Archive, SaveOptions, save};
-use d_engine::cluster::LocalRouter;
+use d_engine::cluster::{BootClock, Clock, LocalRouter};
 use d_engine::command::{KvAnswer, KvQuery, KvRecord};
 use d_engine::file::{FileKvStore, FileStorageEngine, Files};
 use d_engine::key_value::Range;
@@ -37,6 +38,18 @@ impl State {
     }
 }
 
+/// Runs twenty times slower from the time that it holds. Five seconds after its election, a leader logs the remaining time of the leases,
+/// which changes the digest.
+#[derive(Default)]
+struct SlowingClock(OnceLock<Duration>);
+
+impl Clock for SlowingClock {
+    fn now(&self) -> Duration {
+        let now = BootClock.now();
+        self.0.get().filter(|since| **since < now).map_or(now, |since| *since + (now - *since) / 20)
+    }
+}
+
 /// Starts the three nodes in `cluster`, and checks that each of them reports the expected state.
 async fn start_with_state(
     cluster: &Path,
@@ -46,14 +59,20 @@ async fn start_with_state(
 ) -> Vec<Node> {
     // The addresses in the stored membership are no longer in use.
     let router = LocalRouter::new();
+    let clock = Arc::new(SlowingClock::default());
     let mut nodes: Vec<Node> = Vec::new();
     for id in 1..=3 {
         let dir = cluster.join(format!("n{id}"));
         let config = support::founder_in_process(id, &dir);
-        nodes.push(stores(support::builder(config).in_process(&router), &dir).start().await.unwrap());
+        let node = support::builder(config).in_process(&router).clock(clock.clone());
+        nodes.push(stores(node, &dir).start().await.unwrap());
     }
     for node in &nodes {
         node.wait_ready(support::WITHIN).await.unwrap();
+    }
+    // A time in the future, so that no concurrent reader sees the clock go back.
+    clock.0.get_or_init(|| BootClock.now() + Duration::from_millis(200));
+    for node in &nodes {
         // This includes everything that the cluster has committed, not just the node's local state.
         let (snapshot, path) = (eventually(|| node.fetch_snapshot(false)).await, cluster.join("archive"));
         save(snapshot, &path, SaveOptions::default().replacing(), |_, _| {}).await.unwrap();
