@@ -29,6 +29,8 @@ pub(crate) struct StateFiles {
     pub(crate) claims: Arc<Vec<Claim>>,
     /// A custom state machine is known to write a second copy of each snapshot that it installs.
     pub(crate) copies_snapshots: bool,
+    /// The program has opened the state machine, so the node cannot replace its files.
+    pub(crate) is_given: bool,
     estimated_bytes: AtomicU64,
     portable_bytes: AtomicU64,
     /// The largest size of a custom state's directory since it was last seen to shrink.
@@ -45,6 +47,7 @@ impl StateFiles {
             own_stores: OwnStores::Unknown,
             claims: Arc::default(),
             copies_snapshots: false,
+            is_given: false,
             estimated_bytes: AtomicU64::new(0),
             portable_bytes: AtomicU64::new(0),
             peak_bytes: AtomicU64::new(0),

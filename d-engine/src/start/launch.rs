@@ -76,6 +76,7 @@ pub(super) fn launch(setup: Setup, prepared: Prepared, listener: Option<Listener
     state_files.own_stores = own_stores;
     state_files.claims = claims;
     state_files.copies_snapshots = machine.link().is_some_and(|link| link.copies_snapshots);
+    state_files.is_given = is_machine_given;
     let node = Arc::new_cyclic(|node| {
         Running::new(NodeParts {
             transport: connect(node, &events, &view, router.clone(), &config, names.clone(), listener),
@@ -99,8 +100,7 @@ pub(super) fn launch(setup: Setup, prepared: Prepared, listener: Option<Listener
 
     let runtime = Handle::current();
     let (disk_queue, apply_queue) = (Arc::new(DiskQueue::new()), Arc::new(ApplyQueue::new()));
-    let scrubbed =
-        Scrubbed { log: Arc::clone(&log), meta: remembered, machine: Arc::clone(&machine), is_machine_given };
+    let scrubbed = Scrubbed { log: Arc::clone(&log), meta: remembered, machine: Arc::clone(&machine) };
     let stores_here = never_waits.then(|| (Arc::clone(&log), Arc::clone(&meta)));
     let disk = Disk::new(Arc::clone(&log), meta, runtime.clone(), work.clone(), snapshots.clone(), disk_delay);
     let checks = Checks::new(&view, &events, recovered.applied.at.index, &node.config);

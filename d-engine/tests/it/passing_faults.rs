@@ -395,6 +395,33 @@ async fn a_lone_node_without_an_intact_snapshot_is_not_marked_for_a_rebuild() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_failed_snapshot_marks_a_lone_node_only_if_a_start_can_rebuild_its_state() {
+    for (is_snapshot_intact, is_machine_given) in [(true, false), (false, false), (true, true)] {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::<Disk>::default());
+        let config = NodeConfig::new(1, dir.path()).automatic_repair(true);
+        let node = match is_machine_given {
+            true => ready(builder(config).state_machine(Arc::new(machine(&disk).unwrap()))).await,
+            false => ready(on_disk(config, 300, &disk)).await,
+        };
+        node.put("key", "value").await.unwrap();
+        let at = node.snapshot().await.unwrap();
+        disk.is_cached.store(true, SeqCst);
+        disk.scans.set(LASTING);
+        if is_snapshot_intact {
+            node.put("key", "another value").await.unwrap();
+            node.snapshot().await.unwrap_err();
+        } else {
+            // The scrub finds this, and then fails to take a snapshot.
+            let snapshot = dir.path().join(format!("snapshots/{:020}-{}/snapshot.bin", at.index, at.term));
+            std::fs::write(snapshot, "garbage").unwrap();
+        }
+        until("the node says why it stays", || damage_of(&node).contains("only voter")).await;
+        let is_marked = dir.path().join("REPAIR").exists();
+        assert_eq!(is_marked, is_snapshot_intact && !is_machine_given, "{is_snapshot_intact}, {is_machine_given}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_state_that_one_check_cannot_read_is_checked_again() {
     let root = tempfile::tempdir().unwrap();
     let (nodes, disks) = three(root.path(), 0).await;

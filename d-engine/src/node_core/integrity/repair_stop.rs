@@ -42,10 +42,9 @@ enum Obstacle {
 impl Integrity {
     /// Stops the node for the repair of `damage`, unless that would do harm. Returns what happens next, for the operator.
     pub(super) async fn stop_for_repair(&self, damage: Damage, why: String, rebuild: Rebuild) -> String {
-        let node = Arc::clone(&self.core);
-        let snapshots = Arc::clone(&self.core.snapshots);
-        let has_copy = spawn_blocking(move || snapshots.can_rebuild_state()).await.unwrap_or(false);
-        let rebuild = if has_copy { rebuild } else { Rebuild::Impossible };
+        let (node, asked) = (Arc::clone(&self.core), Arc::clone(&self.core));
+        let can_rebuild = spawn_blocking(move || has_material(&asked)).await.unwrap_or(false);
+        let rebuild = if can_rebuild { rebuild } else { Rebuild::Impossible };
         let Some(obstacle) = self.obstacle_to_repair(damage, &why, rebuild).await else {
             if let Some(to) = self.core.successor() {
                 // If this fails, the others elect a leader.
@@ -98,6 +97,13 @@ impl Integrity {
             member.node < self.core.id() && report.scrub.as_ref().is_some_and(|scrub| scrub.damage.is_some());
         (report.holds(commit) && !stops_first).then_some(member.node)
     }
+}
+
+/// Whether a start can replace the state with one from the node's own snapshot and log, as far as is known. Blocks.
+pub(super) fn has_material(node: &NodeCore) -> bool {
+    !node.state_files.is_given
+        && node.snapshots.check_covers(node.view.status().purged.index).is_ok()
+        && node.snapshots.can_rebuild_state()
 }
 
 /// While the replicas differ without a majority, this one may be the only correct one.

@@ -21,7 +21,7 @@ use d_engine_types::command::unix_time_ms;
 use tokio::runtime::Handle;
 
 use super::Integrity;
-use super::repair_stop::{RETRY_MAX, Rebuild};
+use super::repair_stop::{RETRY_MAX, Rebuild, has_material};
 use crate::damage::{Damage, Method, is_damage, unless_panic};
 use crate::disk::hard_state::RememberedMeta;
 use crate::machine::Machine;
@@ -43,8 +43,6 @@ pub(crate) struct Scrubbed {
     pub(crate) log: Arc<dyn LogStore>,
     pub(crate) meta: Arc<RememberedMeta>,
     pub(crate) machine: Arc<Machine>,
-    /// The program has opened the state machine, so only a peer's snapshot can repair it.
-    pub(crate) is_machine_given: bool,
 }
 
 /// Starts the scrub's thread, unless scrubs are off. Once the node refuses calls, unpark the thread to end it.
@@ -111,7 +109,7 @@ impl Scrub {
     }
 
     /// Scrubs everything once, and returns whether no damage is left. Fails only if the node has stopped.
-    fn run(&mut self, Scrubbed { log, meta, machine, is_machine_given }: &Scrubbed) -> Result<bool> {
+    fn run(&mut self, Scrubbed { log, meta, machine }: &Scrubbed) -> Result<bool> {
         self.bytes = 0;
         self.paced = Instant::now();
         self.skipped = None;
@@ -138,7 +136,7 @@ impl Scrub {
             tracing::warn!(node = node.id(), %error, "cannot remove the marker of damage that has passed");
         }
         let mut report = ScrubReport::default();
-        let has_material = snapshots.is_none() && !is_machine_given && node.snapshots.can_rebuild_state();
+        let has_material = snapshots.is_none() && has_material(&node);
         report.damage = match hard_state.or(entries).or(state) {
             Some((damage, error)) => Some(format!("{error}. {}", self.repair(damage, &error, has_material)?)),
             // A store that refuses all calls after finding damage is not repaired by that.
@@ -211,7 +209,7 @@ impl Scrub {
             found.extend(self.read(|scrub| store.check(&record, scrub))?);
         }
         // A snapshot that was unreadable at the start, or was found damaged by an earlier scrub, is no longer among those kept.
-        if let Err(error) = store.check_covers(log.purged()) {
+        if let Err(error) = store.check_covers(log.purged().index) {
             if found.is_empty() {
                 found.push(error);
             }

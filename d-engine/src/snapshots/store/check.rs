@@ -66,12 +66,12 @@ impl SnapshotStore {
     }
 
     /// Fails unless an intact snapshot includes the entries up to `purged`, and none is waiting to be replaced.
-    pub(crate) fn check_covers(&self, purged: LogId) -> Result<()> {
+    pub(crate) fn check_covers(&self, purged: u64) -> Result<()> {
         let shelf = lock(&self.shelf);
         let newest = shelf.kept.last().map_or(0, |record| record.at().index);
         let path = match shelf.damaged.last() {
             Some(record) => self.dir_of(record.at()),
-            None if newest < purged.index && shelf.marked.is_none() => self.dir.clone(),
+            None if newest < purged && shelf.marked.is_none() => self.dir.clone(),
             None => return Ok(()),
         };
         Err(Error::corrupt(format!("{}: the newest snapshot is damaged or missing", path.display())))
