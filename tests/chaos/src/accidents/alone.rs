@@ -10,7 +10,7 @@ use super::findings::{Rule, WRITE_LOST, WRONG_VALUE};
 use super::ledger::{ACCOUNT, value_of};
 use super::local_snapshots::{OBSERVATION, OLD_STORE, PURGED, write_and_purge};
 use super::plan::Trial;
-use super::scripts::write_last_batch;
+use super::scripts::{LastBatch, write_last_batch};
 use super::setup::LOGGED;
 use super::site::Site;
 use crate::damage::files::{self, Role};
@@ -62,7 +62,7 @@ pub(super) fn carry_out(site: &mut Site, trial: &Trial) -> io::Result<Outcome> {
 
 /// The node must not serve without an acknowledged write until an operator has accepted its loss.
 fn damage_last_batch(site: &mut Site) -> io::Result<Outcome> {
-    let (key, is_written) = write_last_batch(site)?;
+    let LastBatch { key, is_written, .. } = write_last_batch(site)?;
     site.machine(NODE).kill()?;
     let data = site.machine(NODE).data();
     let is_damaged = is_written && files::flip(&data, Role::Log, value_of(&key).as_bytes())?;

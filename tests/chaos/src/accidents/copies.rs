@@ -8,7 +8,7 @@ use std::{fs, io};
 use d_engine_core::directory::copy_dir;
 
 use super::rig::storage_options;
-use super::scripts::{witnesses, write_last_batch};
+use super::scripts::{LastBatch, witnesses, write_last_batch};
 use super::site::{NODES, Site};
 use crate::network::Id;
 
@@ -41,7 +41,7 @@ fn roll_back_last_write(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
     NODES.into_iter().try_for_each(|node| site.machine(node).freeze(false))?;
     let lagging = Some(3).filter(|node| !nodes.contains(node));
     lagging.iter().try_for_each(|node| site.machine(*node).power_off())?;
-    let (key, is_written) = write_last_batch(site)?;
+    let LastBatch { key, is_written, .. } = write_last_batch(site)?;
     if is_written && site.circumstances.keeps_last_write {
         site.ledger.acknowledge(&key);
     }

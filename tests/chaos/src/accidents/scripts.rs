@@ -263,7 +263,8 @@ pub(super) fn damage_last_batch(site: &mut Site, nodes: &[Id]) -> io::Result<()>
     let _paused = site.clients.as_ref().map(|clients| site.rig.runtime.block_on(clients.pause()));
     let lagging = Some(3).filter(|node| !nodes.contains(node));
     lagging.iter().try_for_each(|node| site.machine(*node).power_off())?;
-    let (key, is_written) = write_last_batch(site)?;
+    let LastBatch { key, is_written, is_old } = write_last_batch(site)?;
+    site.is_last_batch_old = is_old;
     NODES.into_iter().try_for_each(|node| site.machine(node).freeze(true))?;
     for node in NODES {
         site.machine(node).kill()?;
@@ -281,19 +282,26 @@ pub(super) fn damage_last_batch(site: &mut Site, nodes: &[Id]) -> io::Result<()>
     witnesses(nodes).try_for_each(|node| site.machine(node).power_off())
 }
 
-/// Returns the key of a write that has only just ended, and whether it was acknowledged.
-pub(super) fn write_last_batch(site: &mut Site) -> io::Result<(String, bool)> {
-    let (mut key, mut attempts) = (String::new(), 0);
+/// A write that has only just ended.
+pub(super) struct LastBatch {
+    pub(super) key: String,
+    /// It was acknowledged.
+    pub(super) is_written: bool,
+    /// It took so long that the logs may know the batch to be complete.
+    pub(super) is_old: bool,
+}
+
+pub(super) fn write_last_batch(site: &mut Site) -> io::Result<LastBatch> {
+    let (mut key, mut attempts, mut is_old) = (String::new(), 0, false);
     let is_written = site.attempt("a last write", |site| {
         attempts += 1;
         key = format!("kept/last/{attempts}");
         let started = Instant::now();
         let is_written = site.call(async |client| client.txn(clients::write_of(&key)).await).is_some();
-        // On a slow machine, this becomes damage to a batch that is known to be complete.
-        site.is_last_batch_old = started.elapsed() >= UNCONFIRMED_FOR;
-        is_written && (!site.is_last_batch_old || attempts >= 20)
+        is_old = started.elapsed() >= UNCONFIRMED_FOR;
+        is_written && (!is_old || attempts >= 20)
     })?;
-    Ok((key, is_written))
+    Ok(LastBatch { key, is_written, is_old })
 }
 
 pub(super) fn return_witness(site: &mut Site, nodes: &[Id]) -> io::Result<()> {
