@@ -22,7 +22,7 @@ use d_engine_harness::processes::{LocalCluster, log_tails};
 use serde::Serialize;
 use three_nodes::Result;
 
-use crate::processes::{Binary, cpu_time, drain};
+use crate::processes::{Rivals, cpu_time, drain};
 use crate::repeat::{Completed, Until};
 use data::Data;
 use results::{Column, Ratio, Results};
@@ -35,11 +35,8 @@ const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Args)]
 pub(crate) struct Backends {
-    /// Keeps the nodes' data below this directory; its disk is measured
-    #[arg(long, default_value_os_t = std::env::temp_dir())]
-    dir: PathBuf,
     #[command(flatten)]
-    binary: Binary,
+    rivals: Rivals,
     /// Another d-engine binary, which is measured next to the first
     #[arg(long, value_name = "PROGRAM")]
     baseline: Option<PathBuf>,
@@ -49,9 +46,6 @@ pub(crate) struct Backends {
     /// A further setting of the d-engine processes
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
     set: Vec<String>,
-    /// The etcd binary
-    #[arg(long, default_value = "etcd")]
-    etcd: PathBuf,
     /// Measures only these systems; by default etcd and every backend that the binary includes
     #[arg(long, value_enum, value_delimiter = ',')]
     systems: Vec<Kind>,
@@ -139,7 +133,7 @@ impl Backends {
         let prefix = format!("{} keys: ", data.keys);
         let what = format!("round {round}, {prefix}{}, {}", name(&part), system.name());
         eprintln!("{what}");
-        let dir = tempfile::tempdir_in(&self.dir)?;
+        let dir = tempfile::tempdir_in(&self.rivals.dir)?;
         let started = Instant::now();
         let mut column = results.column(system.name(), round).with_prefix(prefix);
         match part.measure(system, data, &self.sizes, dir.path(), &mut column).await {
@@ -161,7 +155,7 @@ impl Backends {
             if !self.is_selected(kind)? {
                 continue;
             }
-            let program = if kind == Kind::Etcd { self.etcd.clone() } else { self.binary.path()? };
+            let program = if kind == Kind::Etcd { self.rivals.etcd.clone() } else { self.rivals.binary.path()? };
             let plain = System { kind, program, variant: Variant::Plain, settings: self.set.clone() };
             systems.push(plain.clone());
             if let Some(program) = self.baseline.clone().filter(|_| kind != Kind::Etcd) {
@@ -181,7 +175,7 @@ impl Backends {
         if kind == Kind::Etcd {
             return Ok(true);
         }
-        let refusal = kind.refusal_by(&self.binary.path()?, &self.dir)?;
+        let refusal = kind.refusal_by(&self.rivals.binary.path()?, &self.rivals.dir)?;
         Ok(refusal.inspect(|why| eprintln!("skipping {}: {why}", name(&kind))).is_none())
     }
 

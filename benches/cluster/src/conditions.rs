@@ -16,7 +16,7 @@ use three_nodes::Result;
 
 use crate::alternate::alternate;
 use crate::etcd_calls;
-use crate::processes::Binary;
+use crate::processes::Rivals;
 
 const KEYS: u32 = 1000;
 /// Waking the threads that delay an fsync takes about this many milliseconds.
@@ -55,14 +55,8 @@ impl Work {
 
 #[derive(Debug, Args)]
 pub(crate) struct Comparison {
-    /// Keeps the nodes' data below this directory
-    #[arg(long, default_value_os_t = std::env::temp_dir())]
-    dir: PathBuf,
     #[command(flatten)]
-    binary: Binary,
-    /// The etcd binary
-    #[arg(long, default_value = "etcd")]
-    etcd: PathBuf,
+    rivals: Rivals,
     /// Compares with this d-engine binary instead of etcd
     #[arg(long, value_name = "BINARY", conflicts_with = "etcd")]
     against: Option<PathBuf>,
@@ -120,8 +114,8 @@ struct System {
 
 impl Comparison {
     pub(crate) async fn measure(&self) -> Result<()> {
-        let program = self.binary.path()?;
-        let (own_round_trip_ms, own_fsync_ms) = (loopback_ms()?, fsync_ms(&self.dir)?);
+        let program = self.rivals.binary.path()?;
+        let (own_round_trip_ms, own_fsync_ms) = (loopback_ms()?, fsync_ms(&self.rivals.dir)?);
         eprintln!("this machine's own round trip takes {own_round_trip_ms:.3} ms, and its fsync {own_fsync_ms:.3} ms");
         self.print(Row::HEADINGS);
         let mut rows = Vec::new();
@@ -129,7 +123,7 @@ impl Comparison {
             for (place, &fsync_ms) in self.fsyncs.iter().enumerate() {
                 let added_ms = Some(fsync_ms - own_fsync_ms).filter(|ms| *ms >= MIN_FSYNC_DELAY_MS).unwrap_or(0.0);
                 let conditions = Conditions { round_trip: duration(round_trip_ms), fsync: duration(added_ms) };
-                let dir = tempfile::tempdir_in(&self.dir)?;
+                let dir = tempfile::tempdir_in(&self.rivals.dir)?;
                 let systems = self.start(&program, dir.path(), conditions).await?;
                 for &work in self.works.iter().filter(|work| work.writes() || place == 0) {
                     for &clients in &self.clients {
@@ -170,7 +164,7 @@ impl Comparison {
     async fn start(&self, program: &Path, dir: &Path, conditions: Conditions) -> Result<[Servers; 2]> {
         let other = match &self.against {
             Some(program) => Servers::of_d_engine_under(conditions, program, &dir.join("other")).await?,
-            None => Servers::of_etcd_under(conditions, &self.etcd, &dir.join("other")).await?,
+            None => Servers::of_etcd_under(conditions, &self.rivals.etcd, &dir.join("other")).await?,
         };
         let ours = Servers::of_d_engine_under(conditions, program, &dir.join("d-engine")).await?;
         tokio::try_join!(etcd_calls::fill(&ours, KEYS), etcd_calls::fill(&other, KEYS))?;

@@ -16,7 +16,29 @@ use tonic::transport::{Channel, Endpoint};
 
 pub(crate) const VALUE: &[u8] = &[b'v'; 256];
 /// The clients share this many connections.
-pub(crate) const CONNECTIONS: usize = 10;
+const CONNECTIONS: usize = 10;
+
+/// The connections to one node.
+#[derive(Clone)]
+pub(crate) struct Pool(Arc<[Channel]>);
+
+impl Pool {
+    pub(crate) async fn connect(node: &Endpoint) -> Result<Self> {
+        Self::for_clients(node, CONNECTIONS).await
+    }
+
+    async fn for_clients(node: &Endpoint, clients: usize) -> Result<Self> {
+        let mut channels = Vec::new();
+        for _ in 0..CONNECTIONS.min(clients) {
+            channels.push(node.connect().await?);
+        }
+        Ok(Self(channels.into()))
+    }
+
+    pub(crate) fn any(&self) -> Channel {
+        self.0[fastrand::usize(..self.0.len())].clone()
+    }
+}
 
 /// Writes each of `keys` keys once.
 pub(crate) async fn fill(servers: &Servers, keys: u32) -> Result<()> {
@@ -31,14 +53,9 @@ pub(crate) async fn round(
     keys: u32,
     load: &Load,
 ) -> Result<(Round, Cost)> {
-    let mut channels = Vec::new();
-    for _ in 0..CONNECTIONS.min(load.clients) {
-        channels.push(node.connect().await?);
-    }
-    let channels = Arc::new(channels);
+    let pool = Pool::for_clients(node, load.clients).await?;
     let before: Vec<(u32, Cost)> = servers.nodes.pids().into_values().map(|pid| (pid, Cost::of(pid))).collect();
-    let any =
-        move |random: u64| call(channels[fastrand::usize(..channels.len())].clone(), work, random % u64::from(keys));
+    let any = move |random: u64| call(pool.any(), work, random % u64::from(keys));
     let (round, mut cost) = (load.round(any).await?, Cost::default());
     before.into_iter().for_each(|(pid, before)| cost += Cost::of(pid).since(before));
     Ok((round, cost))

@@ -2,7 +2,6 @@
 
 mod calls;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -13,19 +12,13 @@ use three_nodes::Result;
 
 use crate::alternate::alternate;
 use crate::etcd_calls;
-use crate::processes::Binary;
+use crate::processes::Rivals;
 use calls::{Caller, KEYS, Work};
 
 #[derive(Debug, Args)]
 pub(crate) struct Features {
-    /// Keeps the nodes' data below this directory
-    #[arg(long, default_value_os_t = std::env::temp_dir())]
-    dir: PathBuf,
     #[command(flatten)]
-    binary: Binary,
-    /// The etcd binary
-    #[arg(long, default_value = "etcd")]
-    etcd: PathBuf,
+    rivals: Rivals,
     /// Kinds of requests
     #[arg(
         long,
@@ -50,9 +43,9 @@ pub(crate) struct Features {
 
 impl Features {
     pub(crate) async fn measure(&self) -> Result<()> {
-        let dir = tempfile::tempdir_in(&self.dir)?;
-        let mut ours = Servers::of_d_engine(&self.binary.path()?, &dir.path().join("d-engine")).await?;
-        let mut etcd = Servers::of_etcd(&self.etcd, &dir.path().join("etcd")).await?;
+        let dir = tempfile::tempdir_in(&self.rivals.dir)?;
+        let mut ours = Servers::of_d_engine(&self.rivals.binary.path()?, &dir.path().join("d-engine")).await?;
+        let mut etcd = Servers::of_etcd(&self.rivals.etcd, &dir.path().join("etcd")).await?;
         let callers = [self.prepare(&ours).await?, self.prepare(&etcd).await?];
         println!("| work | clients | d-engine: per second; median ms | etcd | ratio |\n|---|--:|--:|--:|--:|");
         for &work in &self.works {

@@ -8,7 +8,7 @@ mod meter;
 mod native;
 mod resumed;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::processes::Binary;
+use crate::processes::Rivals;
 use crate::report::{self, mib};
 use bulk::Cluster;
 use meter::{Meter, Row};
@@ -53,11 +53,8 @@ enum Part {
 
 #[derive(Debug, Args)]
 pub(crate) struct Growth {
-    /// Keeps the node's data below this directory; its disk is measured
-    #[arg(long, default_value_os_t = std::env::temp_dir())]
-    dir: PathBuf,
     #[command(flatten)]
-    binary: Binary,
+    rivals: Rivals,
     /// Numbers of keys, each measured on a new node
     #[arg(long, value_delimiter = ',', default_values_t = [100_000, 1_000_000], value_parser = clap::value_parser!(u64).range(1_000..))]
     keys: Vec<u64>,
@@ -76,9 +73,6 @@ pub(crate) struct Growth {
     /// Seconds after which all keys of the part removals expire; they must have been written by then
     #[arg(long, default_value_t = 90.0, value_parser = crate::seconds)]
     expiry_seconds: f64,
-    /// The etcd binary
-    #[arg(long, default_value = "etcd")]
-    etcd: PathBuf,
 }
 
 impl Growth {
@@ -87,8 +81,8 @@ impl Growth {
             match part {
                 Part::Requests => self.requests().await?,
                 Part::Watches => {
-                    let dir = tempfile::tempdir_in(&self.dir)?;
-                    report::print("watches on etcd", resumed::on_etcd(&self.etcd, dir.path(), self.bulk).await);
+                    let dir = tempfile::tempdir_in(&self.rivals.dir)?;
+                    report::print("watches on etcd", resumed::on_etcd(&self.rivals.etcd, dir.path(), self.bulk).await);
                     self.on_each_engine(Cluster::watches).await?;
                 }
                 Part::Leases => {
@@ -107,8 +101,8 @@ impl Growth {
 
     async fn on_each_engine(&self, part: impl AsyncFn(&Cluster) -> Result<()>) -> Result<()> {
         for engine in &self.engines {
-            let dir = tempfile::tempdir_in(&self.dir)?;
-            let cluster = Cluster::start(self.binary.path()?, dir.path(), engine, self.bulk).await?;
+            let dir = tempfile::tempdir_in(&self.rivals.dir)?;
+            let cluster = Cluster::start(self.rivals.binary.path()?, dir.path(), engine, self.bulk).await?;
             part(&cluster).await?;
         }
         Ok(())
@@ -117,8 +111,8 @@ impl Growth {
     async fn requests(&self) -> Result<()> {
         let mut runs = Vec::new();
         for keys in &self.keys {
-            let dir = tempfile::tempdir_in(&self.dir)?;
-            runs.push(Run::start(&self.binary.path()?, dir.path(), *keys).await?.measure().await?);
+            let dir = tempfile::tempdir_in(&self.rivals.dir)?;
+            runs.push(Run::start(&self.rivals.binary.path()?, dir.path(), *keys).await?.measure().await?);
         }
         let headings = |keys| format!(" {keys} keys: time (ms) | memory (MiB) | writer's p99 (ms) |");
         println!("| Call |{}", self.keys.iter().map(headings).collect::<String>());

@@ -33,6 +33,19 @@ impl Binary {
     }
 }
 
+/// The two programs of a comparison with etcd, and the place of their data.
+#[derive(Debug, Args)]
+pub(crate) struct Rivals {
+    /// Keeps the nodes' data below this directory
+    #[arg(long, default_value_os_t = std::env::temp_dir())]
+    pub(crate) dir: PathBuf,
+    #[command(flatten)]
+    pub(crate) binary: Binary,
+    /// The etcd binary
+    #[arg(long, default_value = "etcd")]
+    pub(crate) etcd: PathBuf,
+}
+
 pub(crate) struct Processes {
     pub(crate) nodes: LocalCluster,
     /// A client that knows all nodes.

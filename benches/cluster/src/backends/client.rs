@@ -16,11 +16,11 @@ use d_engine_etcd::proto::etcdserverpb::{
 use three_nodes::Result;
 use tokio::time::timeout;
 use tonic::Status;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 
 use super::BACKGROUND_TIMEOUT;
 use super::data::Data;
-use crate::etcd_calls::{self, CONNECTIONS};
+use crate::etcd_calls::{self, Pool};
 use crate::processes::STEP_TIMEOUT;
 use crate::repeat::{Until, repeat};
 use crate::writes::{KEYS_END, key, value};
@@ -35,16 +35,13 @@ type Outcome = std::result::Result<(), Status>;
 #[derive(Clone)]
 pub(super) struct EtcdClient {
     leader: Arc<Endpoint>,
-    channels: Arc<[Channel]>,
+    pool: Pool,
 }
 
 impl EtcdClient {
     pub(super) async fn connect(servers: &Servers) -> Result<Self> {
-        let (leader, mut channels) = (servers.leader().await?.endpoint, Vec::new());
-        for _ in 0..CONNECTIONS {
-            channels.push(leader.clone().timeout(STEP_TIMEOUT).connect().await?);
-        }
-        Ok(Self { leader: leader.into(), channels: channels.into() })
+        let leader = servers.leader().await?.endpoint;
+        Ok(Self { pool: Pool::connect(&leader.clone().timeout(STEP_TIMEOUT)).await?, leader: leader.into() })
     }
 
     pub(super) async fn fill(&self, keys: Range<u64>, value_bytes: usize) -> Result<()> {
@@ -57,7 +54,7 @@ impl EtcdClient {
             let first = start + number * BULK_OPERATIONS;
             let keys = first..end.min(first + BULK_OPERATIONS);
             let success = keys.map(|number| RequestOp { request: Some(request(number)) }).collect();
-            let mut client = KvClient::new(client.channel());
+            let mut client = KvClient::new(client.pool.any());
             async move { client.txn(TxnRequest { success, ..TxnRequest::default() }).await.map(drop) }
         };
         repeat(BULK_IN_FLIGHT, Until::Count((end - start).div_ceil(BULK_OPERATIONS)), transaction).await.map(drop)
@@ -67,7 +64,7 @@ impl EtcdClient {
     pub(super) async fn get(self, data: Data, number: u64, revision: Option<i64>) -> Outcome {
         let request =
             RangeRequest { key: key(number).into(), revision: revision.unwrap_or(0), ..RangeRequest::default() };
-        match &KvClient::new(self.channel()).range(request).await?.get_ref().kvs[..] {
+        match &KvClient::new(self.pool.any()).range(request).await?.get_ref().kvs[..] {
             [found] if revision.is_none_or(|revision| found.mod_revision <= revision) => {
                 data.verify(number, &found.value).map_err(Status::data_loss)
             }
@@ -83,7 +80,7 @@ impl EtcdClient {
             limit: limit.cast_signed(),
             ..RangeRequest::default()
         };
-        let page = KvClient::new(self.channel()).range(request).await?.into_inner();
+        let page = KvClient::new(self.pool.any()).range(request).await?.into_inner();
         let first = key(first);
         let is_right = page.count == count.cast_signed()
             && page.kvs.len() as u64 == limit.min(count)
@@ -100,7 +97,7 @@ impl EtcdClient {
             ..WatchCreateRequest::default()
         };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        let mut client = WatchClient::new(self.channel()).max_decoding_message_size(usize::MAX);
+        let mut client = WatchClient::new(self.pool.any()).max_decoding_message_size(usize::MAX);
         // The request stream must end, or dropping the responses would not cancel the watch.
         let mut responses = client.watch(tokio_stream::once(request)).await?.into_inner();
         while !revisions.is_empty() {
@@ -120,22 +117,22 @@ impl EtcdClient {
     /// Creates a key directly after the key with this number. `serial` distinguishes it from others in that place.
     pub(super) async fn insert_after(&self, number: u64, serial: usize) -> Outcome {
         let request = PutRequest { key: format!("{}/{serial}", key(number)).into(), ..PutRequest::default() };
-        KvClient::new(self.channel()).put(request).await.map(drop)
+        KvClient::new(self.pool.any()).put(request).await.map(drop)
     }
 
     pub(super) async fn put(self, data: Data, number: u64) -> Outcome {
         let (key, value) = data.put(number);
         let request = PutRequest { key: key.into(), value, ..PutRequest::default() };
-        KvClient::new(self.channel()).put(request).await.map(drop)
+        KvClient::new(self.pool.any()).put(request).await.map(drop)
     }
 
     pub(super) async fn update(self, number: u64, seed: u64) -> Outcome {
-        etcd_calls::update(self.channel(), key(number).into(), value(seed, 2_048)).await
+        etcd_calls::update(self.pool.any(), key(number).into(), value(seed, 2_048)).await
     }
 
     pub(super) async fn revision(&self) -> Result<i64> {
         let request = RangeRequest { key: key(0).into(), ..RangeRequest::default() };
-        let response = KvClient::new(self.channel()).range(request).await?;
+        let response = KvClient::new(self.pool.any()).range(request).await?;
         Ok(response.into_inner().header.ok_or("a response has no header")?.revision)
     }
 
@@ -153,9 +150,5 @@ impl EtcdClient {
             bytes += chunk.blob.len() as u64;
         }
         Ok(bytes)
-    }
-
-    fn channel(&self) -> Channel {
-        self.channels[fastrand::usize(..self.channels.len())].clone()
     }
 }

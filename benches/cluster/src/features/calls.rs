@@ -1,7 +1,5 @@
 //! The requests of each workload, through the etcd API.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use clap::ValueEnum;
 use cluster_bench::key_of;
@@ -19,7 +17,7 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
-use crate::etcd_calls::{CONNECTIONS, VALUE, update_request};
+use crate::etcd_calls::{Pool, VALUE, update_request};
 
 pub(super) const KEYS: u32 = 10_000;
 const LEASE_SECONDS: i64 = 3600;
@@ -44,14 +42,14 @@ pub(super) enum Work {
     Lock,
     /// Grants a lease, acquires the lock that all clients want, and revokes the lease
     SharedLock,
-    /// Watches a key, puts it, and waits for an event
+    /// Watches a new key, puts it, and waits for the event
     Watch,
 }
 
 /// Connections to the leader.
 #[derive(Clone)]
 pub(super) struct Caller {
-    channels: Arc<[Channel]>,
+    pool: Pool,
     token: Option<AsciiMetadataValue>,
     /// It outlasts the run.
     lease: i64,
@@ -59,12 +57,9 @@ pub(super) struct Caller {
 
 impl Caller {
     pub(super) async fn connect(leader: &Endpoint, has_access_control: bool) -> Result<Self> {
-        let mut channels = Vec::new();
-        for _ in 0..CONNECTIONS {
-            channels.push(leader.connect().await?);
-        }
-        let token = if has_access_control { Some(log_in(channels[0].clone()).await?) } else { None };
-        let caller = Self { channels: channels.into(), token, lease: 0 };
+        let pool = Pool::connect(leader).await?;
+        let token = if has_access_control { Some(log_in(pool.any()).await?) } else { None };
+        let caller = Self { pool, token, lease: 0 };
         Ok(Self { lease: caller.grant().await?, ..caller })
     }
 
@@ -75,12 +70,12 @@ impl Caller {
             Work::Put => self.put(key, 0).await,
             Work::Get => {
                 let request = self.request(RangeRequest { key, ..RangeRequest::default() });
-                let found = KvClient::new(self.channel()).range(request).await?.into_inner().kvs;
+                let found = KvClient::new(self.pool.any()).range(request).await?.into_inner().kvs;
                 require(found.first().is_some_and(|record| record.value == VALUE), "a key is missing")
             }
             Work::Update => {
                 let request = self.request(update_request(key, VALUE.into()));
-                require(KvClient::new(self.channel()).txn(request).await?.get_ref().succeeded, "a key is missing")
+                require(KvClient::new(self.pool.any()).txn(request).await?.get_ref().succeeded, "a key is missing")
             }
             Work::Lease => {
                 let lease = self.grant().await?;
@@ -89,19 +84,19 @@ impl Caller {
             }
             Work::KeepAlive => {
                 let request = self.request(tokio_stream::once(pb::LeaseKeepAliveRequest { id: self.lease }));
-                let mut responses = LeaseClient::new(self.channel()).lease_keep_alive(request).await?.into_inner();
+                let mut responses = LeaseClient::new(self.pool.any()).lease_keep_alive(request).await?.into_inner();
                 require(responses.message().await?.is_some_and(|renewed| renewed.ttl > 0), "the lease has expired")
             }
             Work::Lock => {
                 let key = self.lock(unique(), self.lease).await?;
-                LockClient::new(self.channel()).unlock(self.request(UnlockRequest { key })).await.map(drop)
+                LockClient::new(self.pool.any()).unlock(self.request(UnlockRequest { key })).await.map(drop)
             }
             Work::SharedLock => {
                 let lease = self.grant().await?;
                 self.lock("shared".into(), lease).await?;
                 self.revoke(lease).await
             }
-            Work::Watch => self.watch(key).await,
+            Work::Watch => self.watch(unique()).await,
         }
     }
 
@@ -110,7 +105,7 @@ impl Caller {
         let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         // The request stream must end, or dropping the responses would not cancel the watch.
         let request = self.request(tokio_stream::once(request));
-        let mut responses = WatchClient::new(self.channel()).watch(request).await?.into_inner();
+        let mut responses = WatchClient::new(self.pool.any()).watch(request).await?.into_inner();
         require(responses.message().await?.is_some_and(|first| first.created), "the watch was not created")?;
         self.put(key, 0).await?;
         require(responses.message().await?.is_some_and(|next| !next.events.is_empty()), "the watch has no event")
@@ -118,21 +113,21 @@ impl Caller {
 
     async fn put(&self, key: Bytes, lease: i64) -> Outcome {
         let request = self.request(PutRequest { key, value: VALUE.into(), lease, ..PutRequest::default() });
-        KvClient::new(self.channel()).put(request).await.map(drop)
+        KvClient::new(self.pool.any()).put(request).await.map(drop)
     }
 
     async fn grant(&self) -> Outcome<i64> {
         let request = self.request(pb::LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 });
-        Ok(LeaseClient::new(self.channel()).lease_grant(request).await?.get_ref().id)
+        Ok(LeaseClient::new(self.pool.any()).lease_grant(request).await?.get_ref().id)
     }
 
     async fn revoke(&self, id: i64) -> Outcome {
-        LeaseClient::new(self.channel()).lease_revoke(self.request(pb::LeaseRevokeRequest { id })).await.map(drop)
+        LeaseClient::new(self.pool.any()).lease_revoke(self.request(pb::LeaseRevokeRequest { id })).await.map(drop)
     }
 
     /// Returns the key that holds the lock.
     async fn lock(&self, name: Bytes, lease: i64) -> Outcome<Bytes> {
-        Ok(LockClient::new(self.channel()).lock(self.request(LockRequest { name, lease })).await?.into_inner().key)
+        Ok(LockClient::new(self.pool.any()).lock(self.request(LockRequest { name, lease })).await?.into_inner().key)
     }
 
     fn request<M>(&self, message: M) -> Request<M> {
@@ -141,10 +136,6 @@ impl Caller {
             request.metadata_mut().insert("token", token.clone());
         }
         request
-    }
-
-    fn channel(&self) -> Channel {
-        self.channels[fastrand::usize(..self.channels.len())].clone()
     }
 }
 
