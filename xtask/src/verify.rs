@@ -48,7 +48,7 @@ pub(crate) fn verify(arguments: &Arguments) -> Result<(), Failed> {
     let started = Instant::now();
     let steps = arguments.steps()?;
     if arguments.list {
-        steps.iter().for_each(|step| println!("{:<21}{:<10}{}", step.name, step.lane.name(), step.title));
+        steps.iter().for_each(|step| println!("{:<23}{:<10}{}", step.name, step.lane.name(), step.title));
         return Ok(());
     }
     let mut run = Run::new(root(), target()?, arguments.round, arguments.resume)?;
