@@ -114,6 +114,13 @@ pub(super) const LIMITS: &[Limit] = &[
         applies: |trial, _| trial.harmed(Harm::Cloned).iter().any(|node| trial.hit_twice().contains(node)),
         allows: &[Operator, MoveToClone],
     },
+    Limit {
+        name: "a clone runs while every intact copy of the last batch is down",
+        reason: "it votes as its original, without knowing that the original has acknowledged the batch",
+        outcome: "only the writes in that batch are lost, and status and doctor fail and name the cause",
+        applies: |trial, _| !trial.harmed(Harm::Cloned).is_empty() && !trial.harmed(Harm::DamagedTail).is_empty(),
+        allows: &[LastWrite, Operator, MoveToClone],
+    },
 ];
 
 /// The number of nodes that lose data.
@@ -185,6 +192,15 @@ mod tests {
         assert!(may_move("cloned@leader+killed@leader"));
         assert!(!may_move("cloned@leader+killed@follower"));
         assert!(!may_move("cloned@leader+flipped-state@follower"));
+    }
+
+    #[test]
+    fn a_clone_excuses_a_lost_write_only_together_with_the_loss_of_the_last_batch() {
+        let may_lose = |trial: &str| Limits::of(&trial.parse().unwrap(), true).allow(LastWrite);
+        assert!(may_lose("cloned@leader+damaged-tail@follower"));
+        assert!(!may_lose("cloned@leader+killed@leader"));
+        assert!(!may_lose("cloned@leader+damaged-log@follower"));
+        assert!(!may_lose("damaged-tail@follower"));
     }
 
     #[test]
