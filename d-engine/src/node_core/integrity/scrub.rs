@@ -136,9 +136,8 @@ impl Scrub {
             tracing::warn!(node = node.id(), %error, "cannot remove the marker of damage that has passed");
         }
         let mut report = ScrubReport::default();
-        let has_material = snapshots.is_none() && has_material(&node);
         report.damage = match hard_state.or(entries).or(state) {
-            Some((damage, error)) => Some(format!("{error}. {}", self.repair(damage, &error, has_material)?)),
+            Some((damage, error)) => Some(format!("{error}. {}", self.repair(damage, &error)?)),
             // A store that refuses all calls after finding damage is not repaired by that.
             None if self.skipped.is_some() => snapshots.or_else(|| node.view.maintenance().scrub?.damage),
             None => snapshots,
@@ -156,16 +155,14 @@ impl Scrub {
     }
 
     /// Stops the node for a repair if that is allowed and harmless. Otherwise, this returns the remedy.
-    ///
-    /// `has_material` means that the node's own snapshots can rebuild its state.
-    fn repair(&self, damage: Damage, error: &Error, has_material: bool) -> Result<String> {
+    fn repair(&self, damage: Damage, error: &Error) -> Result<String> {
         // The node may keep running without a marker until an operator restarts it.
         self.node.events.journal().progress.try_to_record();
         let node = &self.node;
         let why = error.to_string();
         let has_peers = node.view.status().membership.members.len() > 1;
         // A node without peers can rebuild only its state. With any other damage, it might not start again.
-        let rebuild = match damage == Damage::State && has_material {
+        let rebuild = match damage == Damage::State && has_material(node) {
             false => Rebuild::Impossible,
             true if self.skipped.is_some() => Rebuild::Unverified,
             true => Rebuild::Verified,
