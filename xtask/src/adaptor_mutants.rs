@@ -173,8 +173,9 @@ fn write_workspace(place: &Path) -> Result<()> {
                 dependencies.insert(name.clone(), source.clone());
             }
         }
-        let log = Some("d-engine-file").filter(|log| declared.is_some_and(|declared| declared.contains_key(*log)));
-        for name in ["d-engine-core", "d-engine-test-suite"].into_iter().chain(log) {
+        let is_declared = |name: &&str| declared.is_some_and(|declared| declared.contains_key(*name));
+        let optional = ["d-engine-file", "d-engine-types"].into_iter().filter(is_declared);
+        for name in ["d-engine-core", "d-engine-test-suite"].into_iter().chain(optional) {
             let path = root().join(name).display().to_string();
             dependencies.insert(name.into(), toml::toml! { path = path }.into());
         }
