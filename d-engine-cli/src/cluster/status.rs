@@ -57,7 +57,11 @@ pub(crate) async fn status(client: ClientArguments) -> Result<(), Failure> {
 
 /// Returns a member's failure, or a problem with its data or identity. A member that is down may just be restarting.
 pub(super) fn lasting_problem(view: &ClusterView) -> Option<String> {
-    let mut members = view.nodes.iter().filter(|node| node.kind.is_some()).flat_map(|node| &node.report);
+    // A node that cannot read its stores may not know which member it is.
+    let may_be_member = |node: &&NodeView| {
+        node.kind.is_some() || node.report.as_ref().is_ok_and(|it| awaits_repair(it) || it.awaits_storage())
+    };
+    let mut members = view.nodes.iter().filter(may_be_member).flat_map(|node| &node.report);
     let stopped = members.find_map(|report| {
         let (status, kind) = (&report.status, report.failure_kind?);
         let is_lasting = match kind {
@@ -213,5 +217,21 @@ mod tests {
             assert_eq!(problem("unformed", 0, kind).is_some(), kind != FailureKind::Other);
             assert_eq!(problem("follower", 1, kind), None);
         }
+    }
+
+    #[test]
+    fn a_node_that_cannot_read_its_stores_is_a_problem_even_if_it_matches_no_member() {
+        let problem = |kind| {
+            let members = vec![MemberStatus { node: 1, address: "h1:1".into(), ..Default::default() }];
+            let member = NodeReport::new(NodeStatus { node: 1, cluster: 7, members, ..Default::default() });
+            let mut other = NodeReport::new(NodeStatus { node: 9, failure: Some("why".into()), ..Default::default() });
+            other.failure_kind = Some(kind);
+            let answers = [NodeAnswer::new("h1:1", Ok(member)), NodeAnswer::new("h9:1", Ok(other))];
+            lasting_problem(&ClusterView::of(&answers))
+        };
+        for kind in [FailureKind::Damaged, FailureKind::Backend, FailureKind::ReadOnly, FailureKind::DiskFull] {
+            assert_eq!(problem(kind).as_deref(), Some("node 9: why"));
+        }
+        assert_eq!([FailureKind::NotAdmitted, FailureKind::Other].map(problem), [None, None]);
     }
 }
