@@ -230,11 +230,11 @@ impl<'a> Site<'a> {
         self.machines.iter().filter(|(number, machine)| machine.node != **number)
     }
 
-    /// The members that the leader lists at the address of a clone, each with that clone.
+    /// The members that any node lists at the address of a clone, each with that clone.
     pub(super) fn members_at_clones(&self) -> Vec<(Id, &Machine)> {
-        let members = self.leader().map(|leader| leader.members).unwrap_or_default();
+        let members = self.members.iter().filter_map(|node| self.status(*node)).flat_map(|status| status.members);
         let clone_at = |address: &str| self.clones().map(|(_, clone)| clone).find(|clone| clone.advertised == address);
-        members.iter().filter_map(|member| Some((member.node, clone_at(&member.address)?))).collect()
+        members.filter_map(|member| Some((member.node, clone_at(&member.address)?))).collect()
     }
 
     /// Whether `/readyz` returns 200.
