@@ -148,7 +148,7 @@ fn cargo_mutants(place: &Path, name: &str) -> Result<Command> {
     Ok(command)
 }
 
-/// Copies the adaptors into a workspace that depends on the test suite, but not on the node.
+/// Copies the adaptors into a workspace that depends on the test suite. Only the state machine needs the node, for `InMemory`.
 fn write_workspace(place: &Path) -> Result<()> {
     let manifest = |directory: &str| -> Result<Table> {
         Ok(fs::read_to_string(root().join(directory).join("Cargo.toml"))?.parse()?)
@@ -178,6 +178,15 @@ fn write_workspace(place: &Path) -> Result<()> {
         for name in ["d-engine-core", "d-engine-test-suite"].into_iter().chain(optional) {
             let path = root().join(name).display().to_string();
             dependencies.insert(name.into(), toml::toml! { path = path }.into());
+        }
+        if backend.is_none() {
+            let path = root().join("d-engine").display().to_string();
+            let node = toml::toml! {
+                path = path
+                default-features = false
+                features = ["embedded", "test-suite"]
+            };
+            dependencies.insert("d-engine".into(), node.into());
         }
         let (package, library) = (format!("mutated-{name}"), if backend.is_some() { "adaptor" } else { name });
         let manifest = toml::toml! {
@@ -210,7 +219,7 @@ fn copy_sources(from: &Path, to: &Path) -> Result<()> {
         let (from, to) = (entry.path(), to.join(entry.file_name()));
         match from.is_dir() {
             true => copy_sources(&from, &to)?,
-            false => write(&to, &fs::read_to_string(from)?.replace("d_engine::state_machine", "d_engine_core"))?,
+            false => write(&to, &fs::read_to_string(from)?)?,
         }
     }
     Ok(())
